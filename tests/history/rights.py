@@ -28,7 +28,7 @@ def grant_again(world: World, at: Gateway, grants: dict[str, str]) -> None:
     """Follows a restore in place, which brings back the plugins that were removed since, but not their grants."""
     for id in grants:
         line = next(line for line in at.run("plugin", "list").splitlines() if line.split()[:1] == [id])
-        world.observe("restored_grant", "not granted" in line, f"the restore of {at} has granted again: {line}")
+        world.observe("restored_grant", "disabled" in line, f"the restore of {at} has granted again: {line}")
     for id, capability in grants.items():
         at.run("plugin", "enable", id, "--grant", capability)
         world.log(f"grants {capability} to {id} again", at)

@@ -70,7 +70,10 @@ pub use directory::Directory;
 pub use discovery::method::{DiscoveryMethod, FoundBy, MethodStatus};
 pub use error::GossipError;
 pub use net::{connection_tracker::Path as PeerPath, log_filter::HideDroppedEndpoint};
-pub use private::{MemberList, MemberStatus, PrivateStatus, after_restore};
+pub use private::{
+    MemberList, MemberStatus, OpenInvite, PreviousTopics, PrivateStatus, Readers, after_restore,
+    identity_of, keep_left_topics, saved_members,
+};
 pub use query::FollowCoverage;
 pub use sync::SyncProgress;
 pub use topics::{

@@ -3,11 +3,14 @@
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     StoreError,
-    problems::{Problem, ProblemCode, ProblemSource, argument, known},
+    problems::{Problem, ProblemCode, ProblemSource, Severity, argument, known},
 };
 use nostr_gateway_protocol::TopicName;
 
-use crate::{Gossip, TopicPhase, private::Pause};
+use crate::{
+    Gossip, TopicPhase,
+    private::{Pause, PrivateTopic},
+};
 
 impl ProblemSource for Gossip {
     fn outage(&self) -> Option<Problem> {
@@ -37,6 +40,7 @@ impl ProblemSource for Gossip {
             if let Some(pause) = topic.state.pause() {
                 problems.push(paused(topic.state.name(), pause));
             }
+            problems.extend(topic.state.private_topic().and_then(|topic| not_accepted(topic)));
         }
         known(problems)
     }
@@ -51,6 +55,23 @@ fn failed(name: &TopicName, reason: Option<&str>) -> Problem {
     )
 }
 
+fn not_accepted(topic: &PrivateTopic) -> Option<Problem> {
+    let name = topic.name();
+    let cause = topic.not_accepted()?.split(';').next()?;
+    let (severity, remedy) = if topic.is_probably_removed() {
+        (
+            Severity::Serious,
+            "leave the topic, and ask an admin for a new invite; to see who refuses",
+        )
+    } else {
+        (Severity::Warning, "an admin should remove the members that have left; to see who refuses")
+    };
+    let effect = format!("in {name}, {cause}");
+    let problem = Problem::new(ProblemCode::TopicNotAccepted, name.as_str(), effect);
+    let command = format!("topic members {}", argument(name.as_str()));
+    Some(problem.severity(severity).remedy(remedy, command))
+}
+
 fn paused(name: &TopicName, pause: Pause) -> Problem {
     const CONFIRM: &str = "if `topic members` shows the right members, go on";
     let (cause, remedy, command) = match pause {
@@ -61,6 +82,11 @@ fn paused(name: &TopicName, pause: Pause) -> Problem {
             "a member may have been removed since this gateway's copy of the topic was made",
             CONFIRM,
             "confirm",
+        ),
+        Pause::Outdated => (
+            "this gateway has seen a newer list of members than it has now",
+            "wait until a member that is up to date is online",
+            "members",
         ),
         Pause::Disputed => {
             ("a removed member is listed again", "an admin must remove or keep it", "members")

@@ -265,6 +265,14 @@ impl TopicStore for MemoryTopics {
         async { Ok(()) }.boxed()
     }
 
+    fn withdraw_events(
+        &self,
+        _: TopicName,
+        _: Vec<(nostr_gateway_pipeline::PeerId, u64)>,
+    ) -> BoxFuture<'_, Result<u64, StoreError>> {
+        async { Ok(0) }.boxed()
+    }
+
     fn load(&self) -> BoxFuture<'_, Result<Vec<SavedTopic>, StoreError>> {
         let topics = self.0.lock().clone();
         async { Ok(topics) }.boxed()

@@ -12,7 +12,7 @@ use nostr_gateway_protocol::TopicName;
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use super::StoreError;
+use super::{PeerId, StoreError};
 
 /// Limit on joined topics. Each one costs DHT lookups every minute, and a stream to each neighbor on a
 /// connection that allows few more.
@@ -205,6 +205,14 @@ pub trait TopicStore: Send + Sync + 'static {
 
     /// Commits a private topic, replacing its earlier state.
     fn save_private(&self, topic: SavedPrivateTopic) -> BoxFuture<'_, Result<(), StoreError>>;
+
+    /// Moves events to the review queue that these removed peers have delivered while the topic was unconfirmed:
+    /// for each peer, those received since the given Unix time. Returns their number.
+    fn withdraw_events(
+        &self,
+        topic: TopicName,
+        removed: Vec<(PeerId, u64)>,
+    ) -> BoxFuture<'_, Result<u64, StoreError>>;
 
     /// Loads all topics, in the order in which they were joined.
     fn load(&self) -> BoxFuture<'_, Result<Vec<SavedTopic>, StoreError>>;

@@ -106,13 +106,13 @@ pub use moderation::{Moderation, ModerationStore};
 pub use origin::{Origin, PeerId};
 pub use owners::{ClientApp, Owners, PublishResult, RelayHost, RootPublisher};
 pub use peer_store::{PeerStore, SavedPeer};
-pub use placement::{DeferredSharing, Related};
+pub use placement::{Awaited, DeferredSharing, Related};
 pub use policy::{
     ClientQuery, Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep,
     PolicyWorker, QueryPolicy, QueryVerb, RotationAnswer, RotationMember, RotationPolicy,
     RotationQuery, VisitPolicy, Withheld, wait_for_decision,
 };
-pub use private_topics::PrivateTopics;
+pub use private_topics::{PrivateTopics, ReadRight, TopicProgress};
 pub use remark::Remark;
 pub use review::{PendingReview, ReviewQueue};
 pub use routing::{Routes, Routing};

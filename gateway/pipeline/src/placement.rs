@@ -4,6 +4,7 @@
 //! It first places the event as if it were new, from its way in and from the events that it refers to. If the
 //! gateway knows the event, its present audience then widens only as far as this way in has the authority.
 
+mod deferral;
 mod following;
 mod widening;
 
@@ -12,6 +13,10 @@ use nostr_gateway_protocol::{Event, Reason, TopicName, kinds};
 use super::{
     Audience, LocalReason, Origin, Placement, Remark, Routing, SharingRule, Target, Viewer, WayOut,
 };
+
+pub use deferral::{Awaited, DeferredSharing};
+
+const WAITING: Audience = Audience::Local(LocalReason::Waiting);
 
 /// The way in of an event.
 #[derive(Debug)]
@@ -58,8 +63,24 @@ pub struct Related {
     pub has_unknown_target: bool,
     /// The private events that it names.
     pub answered: Vec<Placement>,
+    /// The topics that its relay hints name, for the events that are not known to be public.
+    pub hinted_topics: Vec<String>,
+    /// It names an answer that waits for its target.
+    pub answers_waiting: bool,
     /// For a client's event on `/`: the joined public topics of the events whose context it is.
     pub context_of: Vec<TopicName>,
+}
+
+impl Related {
+    /// Whether an answer that waits for its target must go on waiting.
+    pub fn lacks_target(&self) -> bool {
+        let is_private = self.answered.iter().any(makes_answers_private);
+        !is_private && (self.answers_waiting || !self.hinted_topics.is_empty())
+    }
+}
+
+fn makes_answers_private(target: &Placement) -> bool {
+    matches!(target.audience, Audience::Private | Audience::Isolated) && !target.is_from_relay
 }
 
 /// What plugins have said about the topics of an event.
@@ -79,16 +100,6 @@ pub(super) struct Placed {
     pub wanted: Placement,
     pub deferred: Option<DeferredSharing>,
     pub remark: Option<Remark>,
-}
-
-/// The sharing of an event that stays local for some seconds first: its client may prove to be a cache, or
-/// send the same event to a private topic. Unrelated to a plugin's [`crate::Decision::Hold`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeferredSharing {
-    pub client: i64,
-    /// The audience afterwards. [`LocalReason::Held`] means public, unless the client proves to be a cache.
-    pub then: Audience,
-    pub topics: Vec<TopicName>,
 }
 
 /// Places an event. `conceal_presence` means that its sender may not learn that the gateway knows it.
@@ -137,6 +148,11 @@ pub(super) fn place(
                 placement.audience == wanted.audience && placement.audience.is_private();
             remark = if is_denied { Some(Remark::Unchanged) } else { remark.filter(|_| is_as_new) };
         }
+    }
+    if let Some(awaited) = deferred.as_ref().and_then(|deferred| deferred.awaits) {
+        remark = Some(Remark::Awaits(awaited));
+    } else if event.class() == kinds::Class::Ephemeral && placement.audience == WAITING {
+        remark = Some(Remark::Undeliverable("it answers an event that may be private"));
     }
     Ok(Placed { placement, wanted, deferred, remark })
 }
@@ -270,10 +286,14 @@ impl Placing<'_> {
             }
             Target::Topics(topics) => !topics.is_empty(),
             // The answered event became private while sharing was deferred. The answer may enter that topic
-            // if its client is trusted, or also wrote the answered event.
+            // if its client is trusted, also wrote the answered event, or may use the topic.
             Target::Released(_) => related.present.as_ref().is_some_and(|present| {
-                present.writer.is_none()
-                    || related.answered.iter().all(|target| target.writer == present.writer)
+                let Some(writer) = present.writer else { return true };
+                let admits = |topic| routing.private.admits_writer(topic, event.pubkey, writer);
+                related
+                    .answered
+                    .iter()
+                    .all(|target| target.writer == Some(writer) || target.topics.iter().all(admits))
             }),
             Target::Found(_)
             | Target::Marked(_)
@@ -284,13 +304,7 @@ impl Placing<'_> {
                 return None;
             }
         };
-        if !way.origin.is_explicit()
-            || related.present.as_ref().is_some_and(|present| present.audience == Audience::Public)
-            || self.is_request()
-            || kinds::is_list_or_profile(event.kind)
-            || kinds::is_confidential(event.kind)
-            || routing.is_personal(event)
-        {
+        if !self.may_follow_answered() {
             return None;
         }
         let version = related
@@ -298,10 +312,8 @@ impl Placing<'_> {
             .iter()
             .chain(&related.affected)
             .find(|version| version.audience.is_private());
-        let targets = related.answered.iter().chain(version).filter(|target| {
-            matches!(target.audience, Audience::Private | Audience::Isolated)
-                && !target.is_from_relay
-        });
+        let targets = related.answered.iter().chain(version);
+        let targets = targets.filter(|target| makes_answers_private(target));
         let mut topics = common_topics(targets.clone())?;
         let may_use = |topic: &TopicName| {
             let client = self.client().filter(|_| !way.target.is_decided());
@@ -322,6 +334,17 @@ impl Placing<'_> {
                 (None, knows_all.then_some(Remark::NotShared))
             }
         })
+    }
+
+    /// Whether the events that this one names can keep it private.
+    fn may_follow_answered(&self) -> bool {
+        let Self { event, way, related, routing, .. } = self;
+        way.origin.is_explicit()
+            && related.present.as_ref().is_none_or(|present| present.audience != Audience::Public)
+            && !self.is_request()
+            && !kinds::is_list_or_profile(event.kind)
+            && !kinds::is_confidential(event.kind)
+            && !routing.is_personal(event)
     }
 
     /// Places an event by the topics that were named or routed, and by those of the events that it affects.
@@ -431,39 +454,6 @@ impl Placing<'_> {
         first
             .filter(|_| self.is_resolved() && of_targets.all(|reason| reason.is_some()))
             .or(by_rule)
-    }
-
-    /// Splits a placement into what is stored now, and the sharing that is deferred.
-    fn defer(&self, wanted: &Placement) -> (Placement, Option<DeferredSharing>) {
-        let mut now = wanted.clone();
-        if matches!(wanted.audience, Audience::Local(_)) {
-            now.topics.clear();
-        }
-        let Target::Routed(rule) = self.way.target else { return (now, None) };
-        let may_become_private = match wanted.audience {
-            Audience::Public => true,
-            Audience::Local(reason) => !reason.is_inherent(),
-            Audience::Parties | Audience::Private | Audience::Isolated => false,
-        };
-        let present = self.related.present.as_ref().map(|present| present.audience);
-        let waits = (rule.waits || present == Some(Audience::Local(LocalReason::Waiting)))
-            && may_become_private
-            && self.event.class() != kinds::Class::Ephemeral
-            && !self.is_resolved()
-            && self.event.kind != kinds::VANISH
-            && present.is_none_or(|present| {
-                present != Audience::Public && wanted.audience == Audience::Public
-            });
-        if waits {
-            (now.audience, now.topics) = (Audience::Local(LocalReason::Waiting), Vec::new());
-        }
-        let is_deferred = waits || wanted.audience == Audience::Local(LocalReason::Held);
-        let deferred = is_deferred.then(|| DeferredSharing {
-            client: rule.client,
-            then: wanted.audience,
-            topics: wanted.topics.clone(),
-        });
-        (now, deferred)
     }
 
     /// Whether the operator, a local program or the author has named the topic.

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use tokio::sync::watch;
 
-use super::WayOut;
+use super::{Origin, PeerId, WayOut, WriterId};
 
 /// Cheap to clone; all clones share one list.
 #[derive(Clone, Default, Debug)]
@@ -24,24 +24,76 @@ struct Shared {
 #[derive(Clone, Default, Debug)]
 pub(super) struct List {
     pub topics: BTreeMap<TopicName, PrivateTopic>,
+    /// Owners whose phones read nothing until the operator confirms them.
+    unconfirmed_owners: BTreeSet<PublicKey>,
     /// Number of changes, to detect outdated viewers.
     pub version: u64,
 }
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct PrivateTopic {
-    pub readers: BTreeSet<PublicKey>,
+    readers: BTreeSet<PublicKey>,
     /// Readers that need no other access to this gateway.
-    pub guests: BTreeSet<PublicKey>,
+    guests: BTreeSet<PublicKey>,
     /// Origins of web pages on this machine.
-    pub sites: BTreeSet<String>,
+    sites: BTreeSet<String>,
+    /// The npubs and origins among these that read nothing until the operator confirms them.
+    unconfirmed: BTreeSet<String>,
     /// Its members serve one relay. Every client may read it.
-    pub is_for_replicas: bool,
+    is_for_replicas: bool,
     /// False if it was left, or is only in the configuration.
     is_joined: bool,
+    progress: TopicProgress,
+    /// The former members that are known as removed.
+    removed: BTreeSet<PeerId>,
+}
+
+/// A right to read private topics from outside: that of a guest, a reader, a web site or an owner's phone.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReadRight {
+    /// `None` for an owner, who reads all topics.
+    pub topic: Option<TopicName>,
+    /// An npub, or the origin of a web site.
+    pub holder: String,
+}
+
+impl ReadRight {
+    pub fn of_owner(key: &PublicKey) -> Self {
+        Self { topic: None, holder: key.npub() }
+    }
+
+    pub fn in_topic(topic: &TopicName, holder: impl Into<String>) -> Self {
+        Self { topic: Some(topic.clone()), holder: holder.into() }
+    }
+}
+
+/// How far a private topic is in step with its members.
+#[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
+pub struct TopicProgress {
     /// Why nothing is sent.
-    pause: Option<&'static str>,
-    is_catching_up: bool,
+    pub pause: Option<&'static str>,
+    /// It was restored, and still lacks its history.
+    pub is_catching_up: bool,
+    /// A member that delivers events may have been removed.
+    pub is_unconfirmed: bool,
+}
+
+impl PrivateTopic {
+    /// Whether an untrusted client with these keys, or on this web site, may use the topic.
+    pub fn admits(&self, keys: &BTreeSet<PublicKey>, site: Option<&str>) -> bool {
+        self.is_for_replicas
+            || keys.iter().any(|key| self.is_reader(key) && self.is_confirmed(key))
+            || site
+                .is_some_and(|site| self.sites.contains(site) && !self.unconfirmed.contains(site))
+    }
+
+    fn is_reader(&self, key: &PublicKey) -> bool {
+        self.readers.contains(key) || self.guests.contains(key)
+    }
+
+    fn is_confirmed(&self, key: &PublicKey) -> bool {
+        self.unconfirmed.is_empty() || !self.unconfirmed.contains(&key.npub())
+    }
 }
 
 impl PrivateTopics {
@@ -71,44 +123,107 @@ impl PrivateTopics {
     pub fn set_joined(&self, name: &TopicName, is_joined: bool) {
         self.change(name, |topic| {
             topic.is_joined = is_joined;
-            topic.is_catching_up &= is_joined;
+            topic.progress.is_catching_up &= is_joined;
         });
     }
 
-    pub fn set_progress(
-        &self,
-        name: &TopicName,
-        pause: Option<&'static str>,
-        is_catching_up: bool,
-    ) {
-        if self.has(name, |topic| {
-            topic.is_joined && (topic.pause, topic.is_catching_up) != (pause, is_catching_up)
-        }) {
-            self.change(name, |topic| {
-                (topic.pause, topic.is_catching_up) = (pause, is_catching_up)
-            });
+    pub fn set_progress(&self, name: &TopicName, progress: TopicProgress) {
+        if self.has(name, |topic| topic.is_joined && topic.progress != progress) {
+            self.change(name, |topic| topic.progress = progress);
         }
+    }
+
+    pub fn set_removed(&self, name: &TopicName, removed: &BTreeSet<PeerId>) {
+        if self.has(name, |topic| topic.removed != *removed) {
+            self.change(name, |topic| topic.removed.clone_from(removed));
+        }
+    }
+
+    /// Whether a member that may have been removed has delivered the event.
+    pub(super) fn is_from_unconfirmed(&self, origin: &Origin) -> bool {
+        origin.topic().is_some_and(|name| self.has(name, |topic| topic.progress.is_unconfirmed))
+    }
+
+    /// Whether a removed member has delivered the event. Gossip under the old secret counts only during a pause,
+    /// because the grace period of a rotation allows it.
+    pub(super) fn is_from_removed(&self, origin: &Origin) -> bool {
+        let Some((name, peer)) = origin.peer() else { return false };
+        let is_gossip = matches!(origin, Origin::Gossip { .. });
+        self.has(name, |topic| {
+            topic.removed.contains(&peer) && (!is_gossip || topic.progress.pause.is_some())
+        })
     }
 
     /// Why nothing is sent in a topic.
     pub fn pause(&self, name: &TopicName) -> Option<&'static str> {
-        self.list().topics.get(name)?.pause
+        self.list().topics.get(name)?.progress.pause
     }
 
     /// Whether an unknown event may be a private one that a restored topic still lacks.
     pub fn is_catching_up(&self) -> bool {
-        self.list().topics.values().any(|topic| topic.is_catching_up)
+        self.list().topics.values().any(|topic| topic.progress.is_catching_up)
     }
 
     /// The restored topics that still lack their history.
     pub fn catching_up(&self) -> Vec<TopicName> {
         let list = self.list();
-        let topics = list.topics.iter().filter(|(_, topic)| topic.is_catching_up);
+        let topics = list.topics.iter().filter(|(_, topic)| topic.progress.is_catching_up);
         topics.map(|(name, _)| name.clone()).collect()
     }
 
     pub fn guests(&self, name: &TopicName) -> BTreeSet<PublicKey> {
         self.list().topics.get(name).map(|topic| topic.guests.clone()).unwrap_or_default()
+    }
+
+    /// The keys that the configuration lists for a topic.
+    pub fn readers(&self, name: &TopicName) -> BTreeSet<PublicKey> {
+        self.list().topics.get(name).map(|topic| topic.readers.clone()).unwrap_or_default()
+    }
+
+    /// All private topics, also those that were left.
+    pub fn names(&self) -> Vec<TopicName> {
+        self.list().topics.keys().cloned().collect()
+    }
+
+    /// Whether this key is a guest of the topic, and does not wait for a confirmation.
+    pub fn is_guest(&self, name: &TopicName, key: &PublicKey) -> bool {
+        self.has(name, |topic| topic.guests.contains(key) && topic.is_confirmed(key))
+    }
+
+    /// Whether the author of a stored event, or the web site that wrote it, may use the topic.
+    pub(super) fn admits_writer(
+        &self,
+        name: &TopicName,
+        author: PublicKey,
+        writer: WriterId,
+    ) -> bool {
+        self.has(name, |topic| {
+            let site = topic.sites.iter().find(|site| WriterId::of(site) == writer);
+            topic.admits(&[author].into(), site.map(String::as_str))
+        })
+    }
+
+    /// Replaces the rights that wait for a confirmation.
+    pub fn set_unconfirmed(&self, rights: &BTreeSet<ReadRight>) {
+        self.change_list(|list| {
+            list.unconfirmed_owners.clear();
+            list.topics.values_mut().for_each(|topic| topic.unconfirmed.clear());
+            for ReadRight { topic, holder } in rights {
+                match topic {
+                    Some(name) => {
+                        if let Some(topic) = list.topics.get_mut(name) {
+                            topic.unconfirmed.insert(holder.clone());
+                        }
+                    }
+                    None => list.unconfirmed_owners.extend(PublicKey::from_text(holder)),
+                }
+            }
+        });
+    }
+
+    /// Whether an owner's phone must wait for a confirmation.
+    pub fn is_unconfirmed_owner(&self, key: &PublicKey) -> bool {
+        self.list().unconfirmed_owners.contains(key)
     }
 
     /// Lets a web site, or the guest with this npub, use a topic, or ends that. Returns whether this changed anything.
@@ -175,10 +290,7 @@ impl PrivateTopics {
 
     /// Whether the key is a reader of any private topic.
     pub fn is_reader(&self, key: &PublicKey) -> bool {
-        self.list()
-            .topics
-            .values()
-            .any(|topic| topic.readers.contains(key) || topic.guests.contains(key))
+        self.list().topics.values().any(|topic| topic.is_reader(key))
     }
 
     /// Whether an event in these topics is in private topics only.
@@ -191,7 +303,7 @@ impl PrivateTopics {
     }
 
     /// Reports every later change.
-    pub(super) fn changes(&self) -> watch::Receiver<()> {
+    pub fn changes(&self) -> watch::Receiver<()> {
         self.0.changed.subscribe()
     }
 
@@ -200,9 +312,13 @@ impl PrivateTopics {
     }
 
     fn change(&self, name: &TopicName, change: impl Fn(&mut PrivateTopic)) {
+        self.change_list(|list| change(list.topics.entry(name.clone()).or_default()));
+    }
+
+    fn change_list(&self, change: impl Fn(&mut List)) {
         self.0.list.rcu(|list| {
             let mut list = List::clone(list);
-            change(list.topics.entry(name.clone()).or_default());
+            change(&mut list);
             list.version += 1;
             list
         });

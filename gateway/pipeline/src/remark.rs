@@ -4,7 +4,7 @@ use std::fmt;
 
 use nostr_gateway_protocol::{Event, TopicName, frame::MAX_EPHEMERAL_BYTES, kinds};
 
-use super::{Audience, LocalReason, Placement, PrivateTopics};
+use super::{Audience, Awaited, LocalReason, Placement, PrivateTopics};
 
 /// The text of an `OK true`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub enum Remark {
     Answer(TopicName),
     /// It answers events of several private topics, which the text must not name.
     NotShared,
+    /// It is an answer that is not shared yet.
+    Awaits(Awaited),
     /// It is stored, and this copy does not widen its audience.
     Unchanged,
     /// It is a deletion request, and kept from a topic of its targets for this reason.
@@ -87,6 +89,14 @@ impl fmt::Display for Remark {
             ),
             Self::LocalLink => f.write_str("warning: others cannot open its link to this machine; files are shared only in private topics"),
 Self::NotShared => f.write_str("stored here only"),
+            Self::Awaits(Awaited::Target) => f.write_str(
+                "stored here only: it answers an event that may be private, so it waits until that \
+                 event arrives; see `nostr-gateway waiting`",
+            ),
+            Self::Awaits(Awaited::History) => f.write_str(
+                "stored here only: it may answer a private event, so it waits until the restored \
+                 private topics have caught up; see `nostr-gateway topic members`",
+            ),
             Self::Unchanged => f.write_str(
                 "duplicate: already have this event, and this copy does not share it further",
             ),

@@ -1,4 +1,4 @@
-//! The review queue: events that a plugin holds until the operator or one of its jobs decides.
+//! The review queue: events that a plugin or the gateway holds until the operator or a plugin's job decides.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Placement, StoreError};
 use crate::budget::Account;
+
+/// The [`PendingReview::reason`] of an event of a private topic that no present member has vouched for.
+pub const FROM_REMOVED_MEMBER: &str = "the gateway: only a removed member has delivered it";
 
 /// An event in the queue, with all that was decided about it.
 #[derive(Debug, Clone)]

@@ -13,7 +13,8 @@ use nostr_gateway_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    Budgets, DeferredSharing, Origin, Placement, Previous, Reach, Related, StoreError, Viewer,
+    Budgets, DeferredSharing, Origin, PeerId, Placement, Previous, Reach, Related, StoreError,
+    Viewer,
     budget::{Account, Pool},
     hiding::Hide,
     retry::Discard,
@@ -214,6 +215,9 @@ pub trait EventWriter: Send + Sync + 'static {
         drop(review);
         done(Ok(false));
     }
+
+    /// Records which peer has delivered an event to an unconfirmed topic, before the event is written.
+    fn record_unconfirmed(&self, _id: EventId, _topic: TopicName, _peer: PeerId) {}
 
     /// Removes events. Returns their number after the commit.
     fn remove(&self, removal: Removal) -> Result<u64, StoreError>;

@@ -39,6 +39,8 @@ pub struct SharingRule {
     pub client: i64,
     /// The client uses a private topic, and may send the same event there.
     pub waits: bool,
+    /// The event names an unknown one, which a restored private topic may have.
+    pub awaits_history: bool,
     /// Why a protected event is refused if it enters no private topic.
     pub refusal_of_protected: Option<&'static str>,
 }
@@ -50,7 +52,13 @@ impl Target {
     pub const FETCHED: Self = Self::routed(Some(LocalReason::Fetched));
 
     const fn routed(local: Option<LocalReason>) -> Self {
-        Self::Routed(SharingRule { local, client: 0, waits: false, refusal_of_protected: None })
+        Self::Routed(SharingRule {
+            local,
+            client: 0,
+            waits: false,
+            awaits_history: false,
+            refusal_of_protected: None,
+        })
     }
 
     /// The topics that are named, or that routing chooses. `now` is in Unix seconds.

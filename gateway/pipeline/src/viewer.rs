@@ -214,12 +214,7 @@ impl Viewer {
         for (name, topic) in &list.topics {
             let may_use = match self.identity.role {
                 Role::Operator | Role::Program => true,
-                Role::Page | Role::Remote => {
-                    topic.is_for_replicas
-                        || !topic.readers.is_disjoint(&self.keys)
-                        || !topic.guests.is_disjoint(&self.keys)
-                        || self.site().is_some_and(|site| topic.sites.contains(site))
-                }
+                Role::Page | Role::Remote => topic.admits(&self.keys, self.site()),
                 Role::Relay { .. } => false,
             };
             if may_use { &mut self.topics } else { &mut self.denied }.insert(name.clone());

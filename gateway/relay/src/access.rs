@@ -70,6 +70,11 @@ impl Access {
         if event.kind == kinds::VANISH { None } else { self.refusal(viewer, Action::Write) }
     }
 
+    /// `access.pubkeys`.
+    pub const fn configured_keys(&self) -> &BTreeSet<PublicKey> {
+        &self.pubkeys
+    }
+
     /// Whether clients on other machines may connect.
     pub(super) fn is_set(&self) -> bool {
         ![self.read, self.write].contains(&AccessRule::Unstated)

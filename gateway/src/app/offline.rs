@@ -27,6 +27,10 @@ impl Offline {
     /// # Errors
     /// With one line that names the setting or file and the fix.
     pub async fn start(config: &Config, data_dir: DataDir, needs: Needs) -> anyhow::Result<Self> {
+        // An interrupted restore has not applied the later removals yet. Without the key of the secrets, it cannot.
+        if let Err(error) = super::restore::carry_over(config, &data_dir).await {
+            tracing::warn!("the data is still that of the backup alone: {error:#}");
+        }
         let metrics = Arc::new(Metrics::default());
         let path = data_dir.path().to_owned();
         if needs == Needs::Store {

@@ -8,7 +8,7 @@ use url::Url;
 
 use crate::{
     commands::CommandError,
-    pipeline::{JoinedTopics, PrivateTopics, SiteRequests, StoreError, sites::is_site},
+    pipeline::{JoinedTopics, PrivateTopics, ReadRight, SiteRequests, StoreError, sites::is_site},
     protocol::{PublicKey, TopicName},
     store::Store,
 };
@@ -79,6 +79,7 @@ impl Sites {
         private: PrivateTopics,
         joined: JoinedTopics,
     ) -> Result<Self, StoreError> {
+        private.set_unconfirmed(&store.unconfirmed_access().await?);
         for (topic, site) in store.sites().await? {
             // A later topic of the same name must not inherit it.
             if !private.set_site(&topic, &site, true) {
@@ -94,7 +95,7 @@ impl Sites {
         })
     }
 
-    /// Allows or disallows a site. Either answers its request.
+    /// Allows or disallows a site. Either answers its request, and allowing confirms it after a restore.
     pub async fn change(
         &self,
         name: TopicName,
@@ -116,7 +117,12 @@ impl Sites {
         // Access ends even if the disk is full, and begins only when that is saved.
         let was_allowed = !is_allowed && self.private.set_site(&name, &site, false);
         self.store.save_site(name.clone(), site.clone(), is_allowed).await?;
-        let has_changed = was_allowed || is_allowed && self.private.set_site(&name, &site, true);
+        let mut has_changed = was_allowed;
+        if is_allowed {
+            has_changed = self.private.set_site(&name, &site, true);
+            has_changed |=
+                self.store.confirm_access(Some(ReadRight::in_topic(&name, &site))).await?;
+        }
         Ok(SiteChange { name, origin: site, already: !has_changed, url: None })
     }
 

@@ -6,13 +6,15 @@ use std::{
 };
 
 use super::{
-    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, Printed, Session, print_reply, session,
+    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, Printed, Session, print, print_reply,
+    session,
 };
 use crate::{
     app::restore::{self, Restored},
     audit::{Actor, Audit},
     commands::{
         Command, LongCommand,
+        access::AccessList,
         backup::{Backup, Copied, Restore},
         topic::TopicList,
     },
@@ -70,7 +72,22 @@ pub fn restore(Printed { mut command, output }: Printed<Restore>, global: &Globa
     }
     let unchanged = "nothing was changed, unless the gateway is restarting";
     let restored = restart(&session, copy(&session, &command, bar, unchanged)?)?;
-    print_reply(&command, &restored, output)
+    print_reply(&command, &restored, output)?;
+    print_access(&session, output)
+}
+
+/// Prints who has access after the restore. That has succeeded, even if this fails.
+fn print_access(session: &Session, output: Output) -> Outcome {
+    let Ok(rights) = session.ask(&AccessList {}) else {
+        eprintln!("`nostr-gateway access list` shows who has access now");
+        return Ok(());
+    };
+    let text = format!("access now:\n{}", rights.text());
+    if output.json {
+        eprint!("{text}");
+        return Ok(());
+    }
+    print(&text)
 }
 
 fn restore_files(
@@ -103,17 +120,21 @@ fn restore_files(
         });
     match finished {
         Ok(unconfirmed) => unconfirmed.iter().for_each(warn_of_pause),
-        Err(why) => eprintln!(
-            "warning: the gateway cannot start yet, so keep the previous data and machine: {why}"
-        ),
+        Err(why) => {
+            eprintln!(
+                "warning: the gateway cannot start yet, so keep the previous data and machine: {why}"
+            );
+            return printed;
+        }
     }
-    printed
+    printed?;
+    drop(locked);
+    print_access(&Session::open_for::<AccessList>(global)?, output)
 }
 
 fn warn_of_pause(topic: &TopicName) {
     eprintln!(
-        "the private topic {topic} sends nothing until its members are confirmed; see `nostr-gateway topic members`. \
-         On a new machine, its guests need `nostr-gateway topic allow` again"
+        "the private topic {topic} sends nothing until its members are confirmed; see `nostr-gateway topic members`"
     );
 }
 

@@ -15,7 +15,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Network", &["peers", "topic", "upstream", "sync"]),
     ("Your events", &["timeline", "where", "waiting", "share", "owner", "inbox", "lists", "phone"]),
     ("Moderation", &["plugin", "review", "refused", "hide", "unhide", "hidden"]),
-    ("Bans and access", &["ban", "unban", "banned", "allow", "unallow"]),
+    ("Bans and access", &["access", "ban", "unban", "banned", "allow", "unallow"]),
     ("Stored data", &["import", "export", "scan", "delete", "retention"]),
     ("Backup and recovery", &["backup", "restore", "repair"]),
     ("Other", &["bench", "completions", "man-pages", "help"]),

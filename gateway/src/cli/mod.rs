@@ -14,6 +14,7 @@ macro_rules! eprintln {
     };
 }
 
+mod access;
 mod autostart;
 mod backup;
 mod bans;
@@ -161,7 +162,7 @@ enum Command {
     /// If a gateway is running in the data directory, changes take effect at once.
     #[command(subcommand)]
     Plugin(plugin::PluginCommand),
-    /// Approve or reject events that plugins hold for review
+    /// Approve or reject events that are held for review
     ///
     /// With or without a running gateway.
     #[command(subcommand)]
@@ -183,6 +184,11 @@ enum Command {
     ///
     /// With or without a running gateway.
     Hidden(Printed<Hidden>),
+    /// List who has access, and confirm that after a restore
+    ///
+    /// With or without a running gateway.
+    #[command(subcommand)]
+    Access(access::AccessCommand),
     /// Ban a key, an event, an address or a peer
     ///
     /// Events of a banned key are refused from every source, and its stored events are deleted; the same for
@@ -426,6 +432,7 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
         Command::Waiting(output) => show(&Waiting {}, output, global),
         Command::Share(args) => args.run(global),
         Command::Owner(command) => owner::run(command, global),
+        Command::Access(command) => access::run(command, global),
         Command::Phone(command) => phone::run(command, global),
         Command::Inbox(command) => owner::inbox(command, global),
         Command::Lists(args) => owner::lists(args, global),

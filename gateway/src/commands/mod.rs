@@ -1,6 +1,7 @@
 //! The commands of a gateway. Each is one type that implements [`Command`]; the control socket, the page, the
 //! audit file and the output of the command line follow from it.
 
+pub mod access;
 pub mod backup;
 pub mod budgets;
 mod command;
@@ -55,6 +56,7 @@ pub(crate) const GROUPS: &[&[Entry]] = &[
     hiding::ALL,
     refused::ALL,
     rules::ALL,
+    access::ALL,
     sync::ALL,
     backup::ALL,
     page::ALL,

@@ -22,13 +22,23 @@ pub struct PhoneReport {
     pub state: PhoneState,
     /// The npubs that are served.
     owners: Vec<String>,
+    /// The other owners, which a restore has brought back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unconfirmed: Vec<String>,
 }
 
 impl PhoneReport {
     async fn read(gateway: &Context) -> Result<Self, CommandError> {
         let state = gateway.running()?.phone.state().await;
-        let owners = gateway.store.owners().all().iter().map(|key| key.npub()).collect();
-        Ok(Self { state, owners })
+        let mut report = Self { state, owners: Vec::new(), unconfirmed: Vec::new() };
+        for key in gateway.store.owners().all().iter() {
+            if gateway.private.is_unconfirmed_owner(key) {
+                report.unconfirmed.push(key.npub());
+            } else {
+                report.owners.push(key.npub());
+            }
+        }
+        Ok(report)
     }
 
     fn text(&self) -> String {
@@ -38,10 +48,19 @@ impl PhoneReport {
             (Some((first, others)), _) => {
                 let others = String::from_iter(others.iter().map(|url| format!("or {url}\n")));
                 let owners = match self.owners.as_slice() {
-                    [] => "no key, because there is no owner".to_owned(),
+                    [] if self.unconfirmed.is_empty() => {
+                        "no key, because there is no owner".to_owned()
+                    }
+                    [] => "no key".to_owned(),
                     owners => owners.join(", "),
                 };
-                format!("{first}\n{others}serves {owners}\n")
+                let mut text = format!("{first}\n{others}serves {owners}\n");
+                for key in &self.unconfirmed {
+                    text += &format!(
+                        "{key} is unconfirmed since the restore; `nostr-gateway phone on {key}` serves it\n"
+                    );
+                }
+                text
             }
             (None, problem) => {
                 format!(

@@ -9,10 +9,10 @@ use super::{OwnerService, clients::MAX_FACTS};
 use crate::{
     clock::unix_now,
     pipeline::{
-        Audience, DeferredSharing, EventReader, LocalReason, Origin, Outcome, Placement,
-        StoreError, Target, refusals::Cause,
+        Audience, DeferredSharing, LocalReason, Origin, Outcome, Placement, StoreError, Target,
+        refusals::Cause,
     },
-    protocol::{Event, EventId, kinds, references},
+    protocol::EventId,
     store::{
         owners::{client_facts::ClientFact, deferred_sharing::DeferredEvent},
         waiting::Downtimes,
@@ -75,52 +75,6 @@ impl OwnerService {
         }
     }
 
-    /// Whether an event answers one that is not stored, or that still waits itself.
-    pub(super) async fn names_unknown(&self, event: &Event) -> bool {
-        let named = if kinds::is_list_or_profile(event.kind) {
-            BTreeSet::new()
-        } else {
-            references::of(event)
-        };
-        let Ok(stored) = self.setup.store.referenced(named.clone()).await else { return true };
-        named.iter().any(|name| {
-            stored
-                .of(name)
-                .iter()
-                .all(|event| event.placement.audience == Audience::Local(LocalReason::Waiting))
-        })
-    }
-
-    /// Whether an event may answer a private one that a restored topic still lacks.
-    async fn awaits_history(&self, deferred: &DeferredEvent) -> Result<bool, StoreError> {
-        let will_be_shared =
-            matches!(deferred.sharing.then, Audience::Public | Audience::Local(LocalReason::Held));
-        if !will_be_shared || !self.setup.routing.private.is_catching_up() {
-            return Ok(false);
-        }
-        match self.setup.store.locate(deferred.id).await? {
-            Some(stored) => Ok(self.names_unknown(&stored.event).await),
-            None => Ok(false),
-        }
-    }
-
-    /// The deferred events that wait for a restored topic, or this one if it does. Oldest first.
-    pub(super) async fn answers_awaiting_history(
-        &self,
-        only: Option<EventId>,
-    ) -> Result<Vec<DeferredEvent>, StoreError> {
-        let mut answers = Vec::new();
-        if self.setup.routing.private.is_catching_up() {
-            for deferred in self.setup.store.deferred_events().await? {
-                if only.is_none_or(|id| id == deferred.id) && self.awaits_history(&deferred).await?
-                {
-                    answers.push(deferred);
-                }
-            }
-        }
-        Ok(answers)
-    }
-
     /// Returns the time until the next event is due.
     async fn release_due(&self) -> Result<Option<Duration>, StoreError> {
         let deferred = self.setup.store.deferred_events().await?;
@@ -129,12 +83,10 @@ impl OwnerService {
         let mut waits = Vec::new();
         for deferred in deferred {
             let left = time_left(&deferred, &downtimes);
-            if !left.is_zero() {
-                waits.push(left);
-            } else if self.awaits_history(&deferred).await? {
-                waits.push(PRIVATE_COPY_WAIT);
-            } else {
+            if left.is_zero() {
                 due.push(deferred);
+            } else {
+                waits.push(left);
             }
         }
         if due.is_empty() {
@@ -156,7 +108,8 @@ impl OwnerService {
 
     /// Returns the id, and the reason for which the event stays local if it was not shared.
     async fn release(&self, deferred: DeferredEvent) -> Result<(EventId, LocalReason), StoreError> {
-        let DeferredEvent { id, sharing: DeferredSharing { client, then, topics }, .. } = deferred;
+        let DeferredEvent { id, sharing: DeferredSharing { client, then, topics, .. }, .. } =
+            deferred;
         let ended = Ok((id, LocalReason::CachingClient));
         let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
         let local = match then {
@@ -190,7 +143,8 @@ impl OwnerService {
         {
             return Ok((id, LocalReason::Filtered));
         }
-        if self.setup.store.owners().contains(&author) {
+        // The outbox sends only what was published on `/`.
+        if client != 0 && self.setup.store.owners().contains(&author) {
             self.cards_changed.notify_one();
             // The store logs why it fails.
             let _ = self.queue_for_relays(id, author, BTreeSet::new()).await;

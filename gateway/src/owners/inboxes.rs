@@ -32,6 +32,9 @@ use crate::{
 /// Cards also arrive from topics and imports, and they expire.
 const CARD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The beginning of the names of their keys in the secret store.
+pub const INBOX_SECRETS: &str = "inbox/";
+
 pub type Inboxes = BTreeMap<PublicKey, Inbox>;
 
 pub struct Inbox {
@@ -86,7 +89,7 @@ impl Inbox {
 }
 
 fn secret_name(owner: &PublicKey) -> String {
-    format!("inbox/{owner}")
+    format!("{INBOX_SECRETS}{owner}")
 }
 
 /// Loads the inboxes that are turned on: those with a key in the secret store.

@@ -1,6 +1,7 @@
 //! What the gateway does for its own users: decides which of their events leave (`rule.rs`), delivers direct
 //! messages and notes (`dispatcher.rs`), runs their inboxes, and restores their lists.
 
+mod answers;
 mod clients;
 pub mod config;
 mod dispatcher;
@@ -27,14 +28,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     gossip::{Gossip, config::EndpointConfig},
-    pipeline::{Routing, SecretError, SecretStore, StoreError, config::SharedAuthors},
+    pipeline::{ReadRight, Routing, SecretError, SecretStore, StoreError, config::SharedAuthors},
     protocol::{OwnUrls, PublicKey},
     store::Store,
     tasks::Tasks,
     upstream::{Streams, one_time_sync::SyncServices},
 };
 use config::{InboxConfig, OutboxConfig};
-pub use inboxes::InboxStatus;
+pub use inboxes::{INBOX_SECRETS, InboxStatus};
 pub use lists::{ListHistory, RestoredList};
 pub use problems::INBOXES;
 pub use report::{DeliveryStatus, EventLocation, OwnerStatus, SharingStatus, TopicReach};
@@ -123,6 +124,7 @@ impl OwnerService {
         });
         let tasks = &service.setup.tasks;
         tasks.spawn("held events", service.clone().release_loop());
+        tasks.spawn("waiting answers", service.clone().answer_loop());
         tasks.spawn("deliveries", service.clone().dispatch_loop());
         tasks.spawn("profiles", service.clone().profile_loop());
         tasks.spawn("inboxes", service.clone().inbox_loop());
@@ -152,10 +154,11 @@ impl OwnerService {
         }
     }
 
-    /// Adds an owner. Returns whether it was one already.
+    /// Adds an owner, or confirms one after a restore. Returns whether it was one already.
     pub async fn add(&self, key: PublicKey) -> Result<bool, OwnerError> {
         let _lock = self.inboxes.lock().await;
         let OwnerSetup { store, configured, .. } = &self.setup;
+        store.confirm_access(Some(ReadRight::of_owner(&key))).await?;
         let owners = store.owners().all();
         if owners.contains(&key) {
             return Ok(true);

@@ -156,7 +156,7 @@ impl OwnerService {
         if self.relays_of(author, "write").await?.is_empty() {
             self.fetch(author, &lists_of([author].into(), RELAY_LIST)).await?;
         }
-        let list = store.current_version(author, RELAY_LIST, "").await?.ok_or(NO_RELAY_LIST)?;
+        let list = store.published_version(author, RELAY_LIST).await?.ok_or(NO_RELAY_LIST)?;
         let own = self.relays_in(&list, "write");
         if own.is_empty() {
             return Err(NO_RELAY_LIST.into());

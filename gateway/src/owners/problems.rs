@@ -41,7 +41,7 @@ impl ProblemSource for OwnerService {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
         async {
             let mut problems = self.delivery_problems().await?;
-            problems.extend(self.waiting_answers().await?);
+            problems.extend(self.answer_problems().await?);
             problems.extend(self.closed_inbox().await);
             problems.extend(self.shrunk_list().await?.map(|(problem, _)| problem));
             Ok(problems)
@@ -125,7 +125,7 @@ impl OwnerService {
             Problem::new(ProblemCode::OutboxWithoutRelay, "", effect)
         };
         for owner in owners {
-            if self.setup.store.current_version(*owner, RELAY_LIST, "").await?.is_some() {
+            if self.setup.store.published_version(*owner, RELAY_LIST).await?.is_some() {
                 let remedy =
                     "publish a list with another one from your client; for a private address";
                 let problem = problem("their relay list (kind 10002) has no usable write relay");
@@ -176,27 +176,6 @@ impl OwnerService {
             // Another relay has the events, so this one is no sign of a missing network.
             Some(problem.needs_network())
         }
-    }
-
-    async fn waiting_answers(&self) -> Result<Vec<Problem>, StoreError> {
-        let answers = self.answers_awaiting_history(None).await?;
-        let Some(oldest) = answers.first() else { return Ok(Vec::new()) };
-        let count = pluralize(answers.len() as u64, "answer is", "answers are");
-        let mut problems = Vec::new();
-        for topic in self.setup.routing.private.catching_up() {
-            let effect = format!(
-                "{count} not shared until the restored topic {topic} has caught up with a member, \
-                 because the answered events may be private ones"
-            );
-            let problem = Problem::new(ProblemCode::AnswersWaiting, topic.as_str(), effect)
-                .since(oldest.since)
-                .remedy(
-                    "if no member will come online, check them with `waiting`, and make them public",
-                    format!("topic confirm --share-answers {}", argument(topic.as_str())),
-                );
-            problems.push(problem);
-        }
-        Ok(problems)
     }
 
     async fn closed_inbox(&self) -> Option<Problem> {

@@ -26,8 +26,6 @@ use crate::{
 };
 
 const NO_TOPIC: &str = "no route, hashtag or default topic (topics.default) applies to it";
-const CATCHING_UP: &str = "it may answer a private event, so it waits until the restored private topics have \
-    caught up; see `nostr-gateway topic members`";
 /// Not `auth-required`: clients would authenticate and send it again.
 const PROTECTED: &str = "this relay passes notes on, and \"Protected\" (NIP-70) forbids that; \
                          switch it off and send again";
@@ -93,19 +91,19 @@ impl OwnerService {
         let waits = is_shareable
             && !(is_cached && local.is_none())
             && origin.viewer().is_some_and(|viewer| self.uses_private(viewer, app, now));
-        let awaits_target = is_shareable
+        let awaits_history = is_shareable
             && !evidence.is_ephemeral
             && local.is_none_or(|why| why == LocalReason::Held)
             && routing.private.is_catching_up()
             && Box::pin(self.names_unknown(&event)).await;
-        let waits = waits || awaits_target;
         if waits && evidence.is_ephemeral {
             Box::pin(sleep(EPHEMERAL_WAIT)).await;
         }
         let has_no_way_out = self.has_no_way_out(&event, evidence, now)
             && !Box::pin(self.answers_in_topic(&event)).await;
-        let target =
-            Target::Routed(SharingRule { local, client: app.id, waits, refusal_of_protected });
+        let rule =
+            SharingRule { local, client: app.id, waits, awaits_history, refusal_of_protected };
+        let target = Target::Routed(rule);
         let known_relays = if kind == kinds::VANISH {
             // If the store fails, it refuses the request, too.
             Box::pin(self.relays_to_vanish_from(&event)).await.unwrap_or_default()
@@ -136,9 +134,6 @@ impl OwnerService {
             {
                 return (outcome, Some(format!("not sent to your relays: {}", reason.text).into()));
             }
-        }
-        if awaits_target && matches!(outcome, Outcome::Stored(_)) {
-            remark.get_or_insert(Remark::Undeliverable(CATCHING_UP));
         }
         if has_no_way_out && matches!(outcome, Outcome::Stored(_) | Outcome::Shadowed) {
             remark.get_or_insert(Remark::Undeliverable(NO_TOPIC));

@@ -42,13 +42,13 @@ pub(super) fn lists_of(authors: BTreeSet<PublicKey>, kind: u16) -> Filter {
 }
 
 impl OwnerService {
-    /// The usable relays with this mark in a user's stored relay list.
+    /// The usable relays with this mark in a user's stored relay list, unless that is private.
     pub(super) async fn relays_of(
         &self,
         user: PublicKey,
         mark: &str,
     ) -> Result<Vec<String>, StoreError> {
-        let list = self.setup.store.current_version(user, RELAY_LIST, "").await?;
+        let list = self.setup.store.published_version(user, RELAY_LIST).await?;
         Ok(list.map(|list| self.relays_in(&list, mark)).unwrap_or_default())
     }
 

@@ -1,9 +1,6 @@
 //! Describes what events wait for, since when, and what ends each wait.
 
-use std::{
-    collections::{HashMap, HashSet},
-    fmt,
-};
+use std::{collections::HashMap, fmt};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,7 +12,7 @@ use super::{
 use crate::{
     clock::unix_now,
     commands::format::duration,
-    pipeline::{StoreError, problems::argument},
+    pipeline::{Awaited, StoreError, problems::argument},
     protocol::EventId,
     store::{
         owners::deliveries::{Channel, DeliveryState, Destination},
@@ -117,14 +114,8 @@ impl OwnerService {
         only: Option<EventId>,
     ) -> Result<Vec<WaitStatus>, StoreError> {
         let waiting = self.setup.store.waiting_events(only).await?;
-        let answers = self.answers_awaiting_history(only).await?;
-        let answers = HashSet::<EventId>::from_iter(answers.iter().map(|answer| answer.id));
         let describe = |WaitingEvent { id, wait, since }| {
-            let reason = match wait {
-                Wait::NewAuthor | Wait::PrivateCopy if answers.contains(&id) => self.history(),
-                wait => self.reason(id, wait),
-            };
-            let Reason { queue, waits_for, ends } = reason;
+            let Reason { queue, waits_for, ends } = self.reason(id, wait);
             WaitStatus { id, queue, waits_for, since, ends }
         };
         Ok(waiting.into_iter().map(describe).collect())
@@ -155,6 +146,14 @@ impl OwnerService {
                 waits_for: "its client to send it to a private topic, too".to_owned(),
                 ends: "otherwise the usual rules apply after two seconds".to_owned(),
             },
+            Wait::Answer(Awaited::Target) => Reason {
+                queue: Queue::Sharing,
+                waits_for: "the event that it answers, which may be private".to_owned(),
+                ends: format!(
+                    "it follows that event when it arrives; `nostr-gateway share {id}` makes it public, and `--topic NAME` sends it to a private topic instead"
+                ),
+            },
+            Wait::Answer(Awaited::History) => self.history(),
             Wait::Delivery { to, detail } => self.delivery(&to, &detail),
         }
     }

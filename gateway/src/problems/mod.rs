@@ -3,6 +3,7 @@
 //! Each part reports its own as a [`ProblemSource`]. The list adds what no part can know: since when a problem
 //! has lasted, whether that is long enough to mention it, and whether the machine is simply offline.
 
+mod access;
 pub mod clock;
 mod list;
 mod settings;
@@ -12,6 +13,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::{sync::Mutex, time::Instant};
 
+pub use access::UnconfirmedAccess;
 pub use list::Internet;
 pub use settings::TunnelWarning;
 
@@ -124,7 +126,7 @@ impl Problems {
     /// Keeps the list current, until this is dropped.
     pub async fn run(self: Arc<Self>) {
         loop {
-            self.list_within(CHECK_INTERVAL).await;
+            self.list().await;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }

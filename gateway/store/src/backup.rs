@@ -1,7 +1,6 @@
 //! Backup and restore. A backup is one SQLite file: a snapshot of the database, plus tables with the
 //! files that belong to it.
 
-mod aside;
 pub(crate) mod topic_files;
 mod unpack;
 
@@ -24,7 +23,6 @@ use sha2::{Digest, Sha256};
 use tempfile::TempPath;
 
 use super::{damage, open, sqlite};
-pub use aside::Aside;
 pub use unpack::{remove_identity, unpack};
 
 /// Pages copied per step: 4 MiB.

@@ -17,6 +17,7 @@ use rusqlite::{Connection, params};
 use super::{
     audience, discarded, event_rows,
     memory::{bloom::prefix, topic_versions::ChangeTracker},
+    owners::deferred_sharing::awaits_target,
     removed_private, versions,
     write::{
         remove,
@@ -84,7 +85,7 @@ fn stored(
             continue;
         }
         let mut placement = audience::placement_of(connection, row)?;
-        if is_unshared(&event, placement.audience) {
+        if is_unshared(&event, placement.audience) || awaits_target(connection, row)? {
             placement = Placement::new(Audience::Parties, Vec::new());
         }
         if named.deletes(&event, request) {

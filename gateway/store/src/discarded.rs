@@ -213,6 +213,21 @@ pub(super) fn end_hold(
     Ok(())
 }
 
+/// Deletes the records of a held event, so that it is fetched from a peer that has it.
+pub(super) fn forget_held(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: &EventId,
+) -> rusqlite::Result<()> {
+    let mut delete = connection.prepare_cached(
+        "DELETE FROM gone INDEXED BY gone_by_id \
+         WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause & 15 = ?3",
+    )?;
+    delete.execute((&id.0[..8], id.0, number(DiscardReason::Held)))?;
+    changed.has_revoked.set(true);
+    Ok(())
+}
+
 fn add_outside_topics(
     connection: &Connection,
     reserved: i64,

@@ -26,6 +26,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests read and damage files"))]
 
+pub mod access;
 mod accounts;
 mod audience;
 pub mod backup;
@@ -52,6 +53,8 @@ mod readable_log;
 pub mod refusals;
 mod removed_private;
 pub mod repair;
+pub mod restore;
+pub mod restore_rules;
 mod review_queue;
 mod search;
 mod sites;
@@ -76,7 +79,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    Budgets, Count, EventReader, EventWriter, IdSet, LogEntry, Origin, Placement, Presence,
+    Budgets, Count, EventReader, EventWriter, IdSet, LogEntry, Origin, PeerId, Placement, Presence,
     PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds, Viewer, Write,
     budget::{Class, Pool},
     context::ByReference,
@@ -373,6 +376,10 @@ impl EventWriter for Store {
 
     fn hold_for_review(&self, review: PendingReview, done: Queued) {
         self.queue_review(review, done);
+    }
+
+    fn record_unconfirmed(&self, id: EventId, topic: TopicName, peer: PeerId) {
+        self.add_unconfirmed(id, topic, peer);
     }
 
     fn remove(&self, removal: Removal) -> Result<u64, StoreError> {

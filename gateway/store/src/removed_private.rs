@@ -6,7 +6,7 @@ use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
-use super::{audience, versions};
+use super::{audience, owners::deferred_sharing, versions};
 
 /// Beyond this many rows, the oldest are deleted.
 const MAX_ROWS: i64 = 1_000_000;
@@ -29,7 +29,8 @@ pub(super) fn add(
         .filter(|_| why != DiscardReason::Replaced && !kinds::is_list_or_profile(event.kind))
         .map(|identifier| address_key(&event.pubkey, event.kind, identifier));
     let is_private =
-        matches!(audience::of_row(connection, row)?, Audience::Private | Audience::Isolated);
+        matches!(audience::of_row(connection, row)?, Audience::Private | Audience::Isolated)
+            || deferred_sharing::awaits_target(connection, row)?;
     let placement = is_private.then(|| audience::placement_of(connection, row)).transpose()?;
     let Some(placement) = placement.filter(|placement| !placement.is_from_relay) else {
         if let Some(key) = address

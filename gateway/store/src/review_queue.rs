@@ -91,13 +91,11 @@ pub(super) fn remove_deleted(
 
 /// Returns whether the event is in the queue now.
 fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<bool> {
-    let PendingReview { event, reason, origin, received_at, .. } = review;
-    let queued = placement_of(connection, &event.id)?;
-    let placement =
-        queued.as_ref().map_or_else(|| review.placement.clone(), |queued| merge(queued, review));
-    let topics = serde_json::json!(placement.topics).to_string();
-    let audience = audience::encode(placement.audience, placement.is_from_relay);
-    if let Some(queued) = queued {
+    let PendingReview { event, origin, .. } = review;
+    if let Some(queued) = placement_of(connection, &event.id)? {
+        let placement = merge(&queued, review);
+        let topics = serde_json::json!(placement.topics).to_string();
+        let audience = audience::encode(placement.audience, placement.is_from_relay);
         let mut update = connection.prepare_cached(
             "UPDATE review_queue SET audience = ?2, topics = ?3, origin = iif(?4, ?5, origin) WHERE id = ?1",
         )?;
@@ -121,26 +119,38 @@ fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<b
             row.get(0)
         })?;
     if has_room {
-        let (at, json) = (received_at.cast_signed(), &**event.json());
-        connection
-            .prepare_cached(
-                "INSERT INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
-            )?
-            .execute((
-                event.id.0,
-                event.pubkey.0,
-                bytes,
-                at,
-                reason,
-                origin,
-                topics,
-                audience,
-                json,
-                placement.writer.map(|writer| writer.0),
-                review.waiting.as_ref().map(|waiting| serde_json::json!(waiting).to_string()),
-            ))?;
+        put(connection, review)?;
     }
     Ok(has_room)
+}
+
+/// Adds an event whatever the limits are, unless it is in the queue.
+pub(crate) fn put(connection: &Connection, review: &PendingReview) -> rusqlite::Result<()> {
+    let PendingReview { event, reason, origin, placement, received_at, waiting } = review;
+    let sql =
+        "INSERT OR IGNORE INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)";
+    connection.prepare_cached(sql)?.execute((
+        event.id.0,
+        event.pubkey.0,
+        event.json().len() as i64,
+        received_at.cast_signed(),
+        reason,
+        origin,
+        serde_json::json!(placement.topics).to_string(),
+        audience::encode(placement.audience, placement.is_from_relay),
+        &**event.json(),
+        placement.writer.map(|writer| writer.0),
+        waiting.as_ref().map(|waiting| serde_json::json!(waiting).to_string()),
+    ))?;
+    Ok(())
+}
+
+/// Makes an event that waits for jobs wait for the operator afterwards.
+pub(crate) fn require_review(connection: &Connection, id: &EventId) -> rusqlite::Result<()> {
+    match waiting_of(connection, id)? {
+        Some(waiting) => set_waiting(connection, id, &Waiting { needs_review: true, ..waiting }),
+        None => Ok(()),
+    }
 }
 
 fn waiting_of(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<Waiting>> {

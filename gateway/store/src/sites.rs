@@ -3,7 +3,7 @@
 use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::TopicName;
 
-use super::Store;
+use super::{Store, access};
 
 impl Store {
     pub async fn sites(&self) -> Result<Vec<(TopicName, String)>, StoreError> {
@@ -27,8 +27,10 @@ impl Store {
         } else {
             "DELETE FROM topic_sites WHERE topic = ?1 AND site = ?2"
         };
-        self.change(move |connection| connection.execute(sql, (topic.as_str(), &site)))
-            .await
-            .map(drop)
+        let saved = self.change(move |connection| {
+            access::add_version(connection)?;
+            connection.execute(sql, (topic.as_str(), &site))
+        });
+        saved.await.map(drop)
     }
 }

@@ -21,7 +21,7 @@ const SNAPSHOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/json-rep
 // requests that exist only on the control socket.
 const RUNNING: &str = r#"status; peers; doctor; topic list; topic show town; topic show family
 topic peers town; topic link town; topic moderators town; topic discover; where $NOTE; owner list; lists; refused; banned
-upstream list; upstream show both; plugin list; plugin show blocklist; review list; scan {}
+upstream list; upstream show both; plugin list; plugin show blocklist; review list; access list; access confirm; scan {}
 scan {} --count; retention --dry-run; {"command":"owner","request":{"action":"status"}}
 {"command":"doctor"}; {"command":"page_token"}; {"command":"plugin_look"}
 {"command":"plugin_lift","id":"blocklist"}; {"command":"plugin_forget","id":"absent"}

@@ -17,8 +17,8 @@ use crate::GATEWAY;
 /// every pool, a user of a local program and the tombstone of a stranger's request, format 18 a hidden event
 /// and the name of a peer, format 19 the id of that hidden event, format 20 an invite with a name,
 /// format 21 an event that waits for the job of a removed plugin, format 22 a file in `den`, format 23 the
-/// limit of a relay, and format 24 a downtime.
-const FORMATS: RangeInclusive<u8> = 12..=24;
+/// limit of a relay, format 24 a downtime, and format 25 an unconfirmed owner.
+const FORMATS: RangeInclusive<u8> = 12..=25;
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const FILE: &str = "/8f259a8c625819118e90e9ed098cf46359c2d7289bf28d19788e9f9939f61ea3";
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
@@ -80,6 +80,9 @@ async fn data_of_earlier_releases_opens_completely() {
         assert!(["blocklist", "rate-limit"].iter().all(|id| plugins.contains(id)), "{plugins}");
         let owners = gateway.command(&["owner", "list", "--json"]).await.json()["owners"].take();
         assert_eq!(owners.as_array().unwrap().len(), since(14));
+        let rights = gateway.command(&["access", "list", "--json"]).await.json()["rights"].take();
+        let rights = rights.as_array().unwrap().iter();
+        assert_eq!(rights.filter(|right| right["unconfirmed"] == true).count(), since(25));
         let review = gateway.command(&["review", "list", "--json"]).await.json();
         assert_eq!(review["held"].as_array().unwrap().len(), since(15));
         let hidden = gateway.command(&["hidden", "--json"]).await.json();

@@ -22,9 +22,10 @@ use super::{
     epoch_sender::{self, PublishTarget},
     epoch_swarm::{EpochSwarm, SwarmContext},
     error::PrivateTopicError,
-    handshake,
+    handshake::{self, HandshakeError},
     handshake_queue::HandshakeQueue,
     introduction,
+    pending_introductions::PendingIntroductions,
     state::PrivateTopic,
 };
 use crate::{
@@ -113,7 +114,15 @@ impl PrivateTopicActor {
         let mut restarts = parts.state.search.restarts();
         let (mut log, mut callers, mut call_at) =
             (LogTail::new(&*parts.reader), private_topic.caller.subscribe(), Instant::now());
+        let mut access_changes = private_topic.topics.changes();
+        let mut introductions = PendingIntroductions::default();
+        introductions.update(private_topic);
+        let mut neighbor_count = parts.state.count();
         loop {
+            private_topic
+                .refusals
+                .lock()
+                .set_has_neighbors(*neighbor_count.borrow_and_update() > 0);
             private_topic.report_progress();
             if swarms.validity != validity(private_topic) {
                 follow(private_topic, parts, &mut swarms).await;
@@ -168,6 +177,11 @@ impl PrivateTopicActor {
                     inbound.push_update(parts.state.neighbors());
                     inbound.push_update(members(private_topic));
                 }
+                Ok(()) = access_changes.changed() => if introductions.update(private_topic) {
+                    private_topic.far.notify_one();
+                },
+                Ok(()) = neighbor_count.changed() => {}
+                () = private_topic.withdrawn.notified() => reconcile_again(parts),
                 () = private_topic.unsaved.notified() => save_at = Instant::now(),
                 entries = log.read() => private_topic.record_writers(&entries),
                 Ok(()) = callers.changed() => if Instant::now() >= call_at {
@@ -177,7 +191,13 @@ impl PrivateTopicActor {
                 Some(peers) = self.found.recv() => inbound.push(peers),
                 Some((peer, met)) = meetings.next(), if !meetings.is_empty() => {
                     inbound.finish(peer);
+                    let was_for_introduction = introductions.finish(peer, met.is_ok());
+                    let is_expected = private_topic.is_member(member(&peer)) || self.first.contains(&peer);
+                    if is_expected && matches!(met, Err(HandshakeError::NotAccepted)) {
+                        private_topic.refusals.lock().record_refusal(member(&peer));
+                    }
                     match met {
+                        Ok(()) if was_for_introduction && newest_neighbors(&swarms).len() >= LOW_NEIGHBORS => {}
                         Ok(()) => {
                             if let Some(epoch_swarm) = swarms.epoch_swarms.last() {
                                 let by = parts.state.found_by(&peer);
@@ -186,7 +206,7 @@ impl PrivateTopicActor {
                             }
                         }
                         Err(error) => tracing::debug!(
-                            peer = %peer.fmt_short(), error, "no handshake with a possible member"
+                            peer = %peer.fmt_short(), %error, "no handshake with a possible member"
                         ),
                     }
                 }
@@ -209,6 +229,9 @@ impl PrivateTopicActor {
                         let behind = private_topic.members_before(epoch.number).into_iter();
                         inbound.push(sample_peers(behind.filter_map(endpoint).collect()));
                     }
+                    let uninformed = sample_peers(introductions.uninformed(members(private_topic)));
+                    introductions.start(&uninformed);
+                    inbound.push(uninformed);
                     if neighbors.len() < LOW_NEIGHBORS {
                         let members = members(private_topic);
                         let is_new = |peer: &EndpointId| !neighbors.contains(peer);
@@ -267,9 +290,7 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
         (false, true) => tracing::info!("the roster was renewed"),
     }
     if !before.1 && swarms.validity.1 {
-        // Reconcile what was not exchanged.
-        parts.state.arrived(parts.state.neighbors());
-        parts.state.lagged();
+        reconcile_again(parts);
     }
     let publishes = publishes.filter(|_| swarms.validity.1);
     let place = swarms
@@ -296,6 +317,12 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
         epoch_swarm.leave().await;
     }
     is_new
+}
+
+/// Reconciles with the neighbors, as if they were new.
+fn reconcile_again(parts: &SwarmContext) {
+    parts.state.arrived(parts.state.neighbors());
+    parts.state.lagged();
 }
 
 fn validity(private_topic: &PrivateTopic) -> (bool, bool) {
@@ -327,10 +354,9 @@ async fn start_handshakes(
     private_topic: &Arc<PrivateTopic>,
     connections: &ConnectionPool,
     peer: EndpointId,
-) -> Result<(), String> {
-    let connection = connections.connect(peer).await.map_err(|error| error.to_string())?;
-    let (mut send, _receive) =
-        handshake::initiate(private_topic, &connection).await.map_err(|error| error.to_string())?;
+) -> Result<(), HandshakeError> {
+    let connection = connections.connect(peer).await.map_err(handshake::broken)?;
+    let (mut send, _receive) = handshake::initiate(private_topic, &connection).await?;
     let _ = send.finish();
     // Earlier releases refuse it.
     let _ = introduction::initiate(private_topic, &connection).await;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use iroh::EndpointId;
+use nostr_gateway_pipeline::TopicProgress;
 use nostr_gateway_protocol::private::{
     MemberId,
     epochs::{EpochId, Output},
@@ -23,6 +24,7 @@ pub enum Pause {
     Expired,
     Unconfirmed,
     Disputed,
+    Outdated,
 }
 
 impl Pause {
@@ -41,6 +43,10 @@ impl Pause {
                 "sending is paused, because a removed member is listed again; an admin must remove or keep \
                  it: see `nostr-gateway topic members`"
             }
+            Self::Outdated => {
+                "sending is paused, because this gateway has seen a newer list of members than it has \
+                 now; it goes on when it meets a member that is up to date"
+            }
         }
     }
 }
@@ -52,6 +58,8 @@ impl PrivateTopic {
             Some(Pause::Unconfirmed)
         } else if !epochs.disputed().is_empty() {
             Some(Pause::Disputed)
+        } else if epochs.is_outdated() {
+            Some(Pause::Outdated)
         } else {
             (!self.is_recent()).then_some(Pause::Expired)
         }
@@ -68,7 +76,13 @@ impl PrivateTopic {
 
     pub(super) fn report_progress(&self) {
         let is_catching_up = self.keep.details().is_catching_up;
-        self.topics.set_progress(self.name(), self.pause().map(Pause::text), is_catching_up);
+        let epochs = self.epochs.load();
+        let progress = TopicProgress {
+            pause: self.shut_out().or(self.pause().map(Pause::text)),
+            is_catching_up,
+            is_unconfirmed: epochs.is_unconfirmed() || epochs.is_outdated(),
+        };
+        self.topics.set_progress(self.name(), progress);
     }
 
     /// Records a complete handshake.
@@ -78,6 +92,7 @@ impl PrivateTopic {
         epoch: EpochId,
     ) -> Result<(), PrivateTopicError> {
         self.mark_seen([peer]);
+        self.refusals.lock().record_acceptance(peer);
         let epochs = self.epochs.load_full();
         if self.keep.details().epochs.insert(peer.to_string(), epoch.number) != Some(epoch.number) {
             self.unsaved.notify_one();
@@ -86,8 +101,8 @@ impl PrivateTopic {
             self.met.lock().insert(peer);
         }
         if epochs.is_unconfirmed() && epochs.is_confirmed_by(&self.met.lock()) {
-            self.change(false, |epochs, moment| epochs.confirm([].into(), &[].into(), moment))
-                .await?;
+            let met = self.met.lock().clone();
+            self.change(false, move |epochs, _| epochs.confirm_by(&met)).await?;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use iroh::endpoint::{Connection, RecvStream, SendStream};
+use iroh::endpoint::{Connection, ReadError, ReadExactError, RecvStream, SendStream};
 use nostr_gateway_protocol::private::{
     MemberId,
     derive::{TopicKey, introduction_key, recovery_key},
@@ -19,6 +19,7 @@ use super::{
     introduction, recovery,
     state::{PrivateTopic, PrivateTopicRegistry},
 };
+use crate::fetch::UNKNOWN;
 
 /// Timeout of a whole handshake.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,6 +37,9 @@ pub enum HandshakeError {
     /// The same for all reasons: the topic is unknown, or the peer is not a member.
     #[error("unknown topic, or not a member")]
     Unknown,
+    /// The peer has answered as for an unknown topic.
+    #[error("the peer does not know the topic, or does not accept this gateway")]
+    NotAccepted,
     #[error("malformed message")]
     Malformed,
     #[error(transparent)]
@@ -77,8 +81,7 @@ pub async fn initiate(
             receive: &mut receive,
         };
         talk.write(&Message::Hello { tag, admission }).await?;
-        // A peer that resets the stream here does not know the topic, or does not accept us.
-        let Message::Welcome { tag, position } = talk.read(MAX_POSITION_BYTES).await? else {
+        let Message::Welcome { tag, position } = talk.read_welcome().await? else {
             return Err(HandshakeError::Malformed);
         };
         if !private_topic.is_named_by(&talk.binding, Role::Responder, &tag) {
@@ -273,6 +276,18 @@ impl Handshake<'_> {
 
     async fn write(&mut self, message: &Message) -> Result<(), HandshakeError> {
         write(self.send, message).await
+    }
+
+    /// Reads the answer to hello. Only here does a reset mean a refusal; later it can have other causes.
+    async fn read_welcome(&mut self) -> Result<Message, HandshakeError> {
+        let mut length = [0; 4];
+        match self.receive.read_exact(&mut length).await {
+            Ok(()) => read_body(self.receive, length, MAX_POSITION_BYTES).await,
+            Err(ReadExactError::ReadError(ReadError::Reset(code))) if code == UNKNOWN => {
+                Err(HandshakeError::NotAccepted)
+            }
+            Err(error) => Err(broken(error)),
+        }
     }
 
     async fn read(&mut self, max: usize) -> Result<Message, HandshakeError> {

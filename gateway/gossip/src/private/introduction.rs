@@ -1,4 +1,4 @@
-//! Tells a member which authors write from this gateway, and the names from the admin. It has a tag of its own,
+//! Tells a member which authors write from this gateway, who reads at it, and the names from the admin. It has a tag of its own,
 //! so earlier releases take it for an unknown topic.
 
 use std::collections::BTreeSet;
@@ -12,19 +12,22 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
-    HandshakeError, PrivateTopic,
+    HandshakeError, PrivateTopic, Readers,
     handshake::{HANDSHAKE_TIMEOUT, binding, broken, write},
     members::MAX_WRITERS,
 };
 
 const MAX_BYTES: usize = 512 << 10;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Introduction {
     writers: Vec<PublicKey>,
     names: Names,
     /// The ids of members that the sender knows as excluded.
     disputed: BTreeSet<String>,
+    /// `None` from earlier releases, and during a pause.
+    #[serde(default)]
+    readers: Option<Readers>,
 }
 
 pub(super) async fn initiate(
@@ -51,17 +54,20 @@ pub(super) async fn exchange(
     if !topic.is_member(peer) {
         return Err(HandshakeError::Unknown);
     }
-    let mut details =
-        if topic.is_confirmed() { topic.keep.details().clone() } else { Default::default() };
-    let own = Introduction {
-        writers: details.writers.remove(&topic.me.to_string()).unwrap_or_default(),
-        names: details.names,
+    let mut own = Introduction {
         disputed: topic.epochs.load().disputed().iter().map(MemberId::to_string).collect(),
+        ..Introduction::default()
     };
+    if topic.is_confirmed() {
+        own.readers = Some(topic.own_readers());
+        let details = topic.keep.details();
+        own.writers = details.writers.get(&topic.me.to_string()).cloned().unwrap_or_default();
+        own.names = details.names.clone();
+    }
     send.write_all(&serde_json::to_vec(&own).map_err(broken)?).await.map_err(broken)?;
     send.finish().map_err(broken)?;
     let bytes = receive.read_to_end(MAX_BYTES).await.map_err(broken)?;
-    let Introduction { mut writers, names, disputed } =
+    let Introduction { mut writers, names, disputed, readers } =
         serde_json::from_slice(&bytes).map_err(|_| HandshakeError::Malformed)?;
     writers.truncate(MAX_WRITERS);
     if topic.is_admin() {
@@ -75,6 +81,11 @@ pub(super) async fn exchange(
     let mut details = topic.keep.details();
     if !writers.is_empty()
         && details.writers.insert(peer.to_string(), writers.clone()) != Some(writers)
+    {
+        topic.unsaved.notify_one();
+    }
+    if let Some(readers) = readers.map(Readers::checked)
+        && details.readers.insert(peer.to_string(), readers.clone()) != Some(readers)
     {
         topic.unsaved.notify_one();
     }

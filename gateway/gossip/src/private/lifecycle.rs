@@ -29,6 +29,7 @@ use super::{
     MemberList,
     actor::member,
     persistence::{self, RestoreFailure, TopicPersistence},
+    removals::RemovalSource,
     state::{PrivateStatus, PrivateTopic, with_moment},
 };
 use crate::{
@@ -173,11 +174,14 @@ impl Membership {
                 own.leave_private(&private_topic, is_recovery).await?;
             }
             own.check_joinable(&name, Some(&invite.topic)).await?;
-            let epochs = if is_recovery {
+            let mut epochs = if is_recovery {
                 Epochs::recover(own.me(), &invite)
             } else {
                 Epochs::accept(own.me(), &invite).0
             };
+            for saved in own.store.private().await? {
+                epochs.remember_state(&saved.state);
+            }
             let peers = invite.peers.iter().flat_map(Peer::entries).collect();
             let mut keep = own.new_persistence(&epochs, peers);
             keep.name = name.clone();
@@ -455,6 +459,13 @@ impl Membership {
         let name = private_topic.name().clone();
         self.private.set_joined(&name, true);
         private_topic.report_progress();
+        // A restore may have brought back events of members that were removed since.
+        let epochs = private_topic.epochs.load_full();
+        if let Err(error) =
+            private_topic.apply_removals(&epochs, false, RemovalSource::Report).await
+        {
+            tracing::error!(topic = %name, %error, "cannot withdraw the events of removed members");
+        }
         let mut first = Vec::new();
         for entry in private_topic.keep().peers() {
             let Ok(peer) = configured_peers::parse(entry) else { continue };

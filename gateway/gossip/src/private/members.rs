@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use nostr_gateway_pipeline::LogEntry;
+use nostr_gateway_pipeline::{LogEntry, SavedPrivateTopic};
 use nostr_gateway_protocol::{
     PublicKey, context, hex,
-    private::{MemberId, admission::Admission, epochs::Epochs, names::Names},
+    private::{MemberId, admission::Admission, epochs::Epochs, names::Names, roster::Uses},
 };
 use nostr_gateway_sys::clock::unix_now;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::PrivateTopic;
+use super::{PrivateTopic, Readers, persistence::Details};
 
 pub(super) const MAX_WRITERS: usize = 8;
 const SHORT_ID_CHARS: usize = 10;
@@ -27,6 +27,18 @@ pub struct MemberList {
     pub members: Vec<MemberStatus>,
     /// Only those that a member may not have heard of.
     pub removals: Vec<Removal>,
+    /// The invites that no gateway is known to have used up.
+    pub open_invites: Vec<OpenInvite>,
+    /// Why this gateway is probably no longer a member, if members refuse it.
+    pub not_accepted: Option<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct OpenInvite {
+    /// From `topic invite --for`. Only the gateway that made the invite knows it.
+    pub holder: Option<String>,
+    /// It admits one gateway.
+    pub once: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -43,6 +55,12 @@ pub struct MemberStatus {
     pub has_secret: bool,
     /// It was removed, but is listed again. An admin may have only the word of a member for that.
     pub disputed: bool,
+    /// `None` if it has not reported them.
+    #[serde(default)]
+    pub readers: Option<Readers>,
+    /// It is online, and does not accept this gateway.
+    #[serde(default)]
+    pub refuses: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -50,6 +68,32 @@ pub struct Removal {
     id: String,
     pub name: String,
     pub uninformed: Vec<String>,
+}
+
+/// The endpoint ids of the members of a saved topic, with the names that the admin has given them. None if it was
+/// left.
+pub fn saved_members(saved: &SavedPrivateTopic) -> Vec<(String, Option<String>)> {
+    if saved.is_left {
+        return Vec::new();
+    }
+    let details: Details = serde_json::from_str(&saved.details).unwrap_or_default();
+    let members = Epochs::members_of(&saved.state).unwrap_or_default();
+    let named = |id: String| {
+        let name = details.names.names.get(&id).cloned();
+        (id, name)
+    };
+    members.iter().map(MemberId::to_string).map(named).collect()
+}
+
+fn open_invites(epochs: &Epochs, details: &Details) -> Vec<OpenInvite> {
+    let mut open = Vec::new();
+    for (key, uses) in epochs.roster().iter().flat_map(|roster| &roster.body().invites) {
+        let once = *uses == Uses::Once;
+        if !once || epochs.admitted().all(|admission| admission.invite != *key) {
+            open.push(OpenInvite { holder: details.invited.get(&hex::encode(key)).cloned(), once });
+        }
+    }
+    open
 }
 
 impl PrivateTopic {
@@ -175,6 +219,12 @@ impl PrivateTopic {
                     || details.epochs.get(&id).copied()
                         == self.publishes_in().map(|epoch| epoch.number),
                 disputed: disputed.contains(&member),
+                readers: if is_self {
+                    Some(self.own_readers())
+                } else {
+                    details.readers.get(&id).cloned()
+                },
+                refuses: !online && self.refusals.lock().is_refused_by(member),
                 id,
             }
         });
@@ -202,6 +252,8 @@ impl PrivateTopic {
             catching_up: details.is_catching_up,
             members: members.collect(),
             removals: removals.collect(),
+            open_invites: open_invites(&epochs, &details),
+            not_accepted: self.not_accepted().map(str::to_owned),
         }
     }
 }

@@ -8,7 +8,8 @@
 //!   `handshake_queue.rs`).
 //! - `invite_records.rs` keeps invites usable after a rotation.
 //! - `confirmation.rs` pauses sending while the members are in doubt, as after `restore.rs` or `recovery.rs`.
-//! - `members.rs` knows members as people, also from `introduction.rs`.
+//! - `members.rs` knows members as people, also from `introduction.rs`, which brings their `readers.rs`.
+//! - `removals.rs` withdraws what removed members have delivered, and `refusals.rs` notices our own removal.
 //! - `rotation.rs` asks plugins when to rotate a secret.
 //! - `epoch_swarm.rs` is the swarm of one epoch, and `epoch_sender.rs` sends events to the newest one.
 
@@ -23,8 +24,12 @@ mod introduction;
 mod invite_records;
 mod lifecycle;
 mod members;
+mod pending_introductions;
 mod persistence;
+mod readers;
 mod recovery;
+mod refusals;
+mod removals;
 mod restore;
 mod rotation;
 mod state;
@@ -35,7 +40,8 @@ pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
 pub use handshake::{HandshakeError, initiate, respond};
 pub use invite_records::InviteRecords;
-pub use members::{MemberList, MemberStatus};
-pub use restore::after_restore;
+pub use members::{MemberList, MemberStatus, OpenInvite, saved_members};
+pub use readers::Readers;
+pub use restore::{PreviousTopics, after_restore, identity_of, keep_left_topics};
 pub use rotation::run;
 pub use state::{PrivateStatus, PrivateTopic, PrivateTopicRegistry};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
-use super::error::PrivateTopicError;
+use super::{Readers, error::PrivateTopicError};
 
 /// What a gateway knows about a topic beside its rosters. Members are named by their endpoint ids.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -28,6 +28,8 @@ pub struct Details {
     pub epochs: BTreeMap<String, u64>,
     /// The authors that each member says write from it.
     pub writers: BTreeMap<String, Vec<PublicKey>>,
+    /// Who else reads at each member, by its own report.
+    pub readers: BTreeMap<String, Readers>,
     pub names: Names,
     /// The names for the holders of invites, by the public keys of these.
     pub invited: BTreeMap<String, String>,
@@ -70,6 +72,10 @@ impl TopicPersistence {
             peers,
             seen: Arc::default(),
         }
+    }
+
+    pub fn store(&self) -> &dyn TopicStore {
+        &*self.store
     }
 
     pub fn joined_at(&self) -> u64 {

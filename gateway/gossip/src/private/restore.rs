@@ -10,72 +10,114 @@ use nostr_gateway_protocol::{
 };
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{
-    actor::member,
-    persistence::{self, TopicPersistence},
-};
+use super::{actor::member, persistence};
 use crate::{TopicError, net::identity};
 
-/// Carries the topics over that were set `aside`, and marks the others as unconfirmed. `knows_ids` means that the
-/// ids of private events were carried over, too. Returns the names of the unconfirmed ones.
+/// The data that a restore has set aside.
+pub struct PreviousTopics<'t> {
+    pub topics: &'t [SavedPrivateTopic],
+    /// Only if they have the identity of the backup.
+    pub secrets: Option<Arc<dyn SecretStore>>,
+    /// The backup was made from this data. Otherwise the gateway has run elsewhere since, and may have heard more.
+    pub is_later_state: bool,
+    /// The ids of its private events were carried over.
+    pub knows_ids: bool,
+}
+
+/// Carries the previous topics over, and marks those as unconfirmed that may lack a removal. Returns their names.
 ///
 /// # Errors
 /// When the restored database or its secrets fail.
 pub async fn after_restore(
     store: Arc<dyn TopicStore>,
     secrets: Arc<dyn SecretStore>,
-    aside: &[SavedPrivateTopic],
-    secrets_aside: Option<Arc<dyn SecretStore>>,
-    knows_ids: bool,
+    aside: PreviousTopics<'_>,
 ) -> Result<BTreeSet<TopicName>, TopicError> {
-    let (restored, mut unconfirmed) = (store.private().await?, BTreeSet::new());
-    let me = identity_of(&*secrets).await?;
-    let secrets_aside = match secrets_aside {
-        Some(other) if identity_of(&*other).await.is_ok_and(|other| other == me) => Some(other),
-        _ => None,
+    let Some(me) = identity_of(&*secrets).await? else { return Ok(BTreeSet::new()) };
+    let load = async |saved: Option<&SavedPrivateTopic>, secrets: Option<&Arc<dyn SecretStore>>| {
+        let saved = saved.filter(|saved| !saved.is_left)?.clone();
+        persistence::restore(me, saved, secrets?.clone(), store.clone(), unix_now()).await.ok()
     };
-    let load = async |saved: Option<&SavedPrivateTopic>,
-                      secrets: Option<Arc<dyn SecretStore>>|
-           -> Option<(Epochs, TopicPersistence)> {
-        persistence::restore(
-            me?,
-            saved.filter(|saved| !saved.is_left)?.clone(),
-            secrets?,
-            store.clone(),
-            unix_now(),
-        )
-        .await
-        .ok()
-    };
-    let is_same = |a: &SavedPrivateTopic, b: &SavedPrivateTopic| {
-        Epochs::topic_of(&a.state) == Epochs::topic_of(&b.state)
-    };
-    let later = aside
-        .iter()
-        .filter(|old| restored.iter().all(|new| new.name != old.name && !is_same(new, old)));
-    let pairs = restored.iter().map(|new| (Some(new), aside.iter().find(|old| is_same(new, old))));
-    for (new, old) in Vec::from_iter(pairs.chain(later.map(|old| (None, Some(old))))) {
-        let (mut epochs, mut keep) = match (
-            load(new, Some(secrets.clone())).await,
-            load(old, secrets_aside.clone()).await,
-        ) {
-            (Some((new, _)), Some((old, keep))) => (new.after_restore(Some(old)), keep),
-            (Some((new, keep)), None) => (new.after_restore(None), keep),
-            (None, Some(old)) => old,
+    let restored = store.private().await?;
+    let mut unconfirmed = BTreeSet::new();
+    for (in_backup, previous) in pairs(&restored, aside.topics) {
+        let from_backup = load(in_backup, Some(&secrets)).await;
+        let from_previous = load(previous, aside.secrets.as_ref()).await;
+        let (mut epochs, mut keep) = match (from_backup, from_previous) {
+            (Some((older, _)), Some((newer, keep))) => (older.after_restore(Some(newer)), keep),
+            (Some((epochs, keep)), None) => (epochs.after_restore(None), keep),
+            (None, Some(joined_later)) => joined_later,
             (None, None) => continue,
         };
-        old.inspect(|old| epochs.add_exclusions_of(&old.state));
-        new.inspect(|new| keep.name = new.name.clone());
+        if !aside.is_later_state {
+            epochs = epochs.after_restore(None);
+        }
+        if let Some(previous) = previous {
+            epochs.remember_state(&previous.state);
+        }
+        if let Some(in_backup) = in_backup {
+            keep.name = in_backup.name.clone();
+        }
         keep.secrets = secrets.clone();
         keep.details().was_restored |= epochs.is_unconfirmed();
-        keep.details().is_catching_up |= epochs.is_unconfirmed() || !knows_ids;
+        keep.details().is_catching_up |= epochs.is_unconfirmed() || !aside.knows_ids;
         keep.save(&epochs, &epochs).await?;
-        unconfirmed.extend(epochs.is_unconfirmed().then_some(keep.name));
+        if epochs.is_unconfirmed() {
+            unconfirmed.insert(keep.name);
+        }
     }
     Ok(unconfirmed)
 }
 
-async fn identity_of(secrets: &dyn SecretStore) -> Result<Option<MemberId>, TopicError> {
+/// Keeps what was set `aside` about topics that the gateway is not in now, because it has their removals.
+/// `is_public` tells whether a name belongs to a joined public topic.
+///
+/// # Errors
+/// When the restored database fails.
+pub async fn keep_left_topics(
+    store: &dyn TopicStore,
+    aside: &[SavedPrivateTopic],
+    is_public: impl Fn(&TopicName) -> bool,
+) -> Result<(), TopicError> {
+    let restored = store.private().await?;
+    for (in_backup, previous) in pairs(&restored, aside) {
+        let Some(previous) = previous else { continue };
+        let name = match in_backup {
+            Some(in_backup) if in_backup.is_left => &in_backup.name,
+            None if !is_public(&previous.name) => &previous.name,
+            _ => continue,
+        };
+        let left = SavedPrivateTopic { name: name.clone(), is_left: true, ..previous.clone() };
+        store.save_private(left).await?;
+    }
+    Ok(())
+}
+
+/// Pairs each topic of the backup with its previous state. Then follow the later topics whose names are free.
+fn pairs<'t>(
+    restored: &'t [SavedPrivateTopic],
+    aside: &'t [SavedPrivateTopic],
+) -> Vec<(Option<&'t SavedPrivateTopic>, Option<&'t SavedPrivateTopic>)> {
+    let is_same = |a: &SavedPrivateTopic, b: &SavedPrivateTopic| {
+        Epochs::topic_of(&a.state) == Epochs::topic_of(&b.state)
+    };
+    let mut pairs = Vec::new();
+    for in_backup in restored {
+        pairs.push((Some(in_backup), aside.iter().find(|previous| is_same(in_backup, previous))));
+    }
+    for later in aside {
+        if restored.iter().all(|other| other.name != later.name && !is_same(other, later)) {
+            pairs.push((None, Some(later)));
+        }
+    }
+    pairs
+}
+
+/// The endpoint id that belongs to these secrets.
+///
+/// # Errors
+/// When they cannot be read.
+pub async fn identity_of(secrets: &dyn SecretStore) -> Result<Option<MemberId>, TopicError> {
     let key = secrets.get(identity::NAME).await?.and_then(|secret| secret.array::<32>());
     Ok(key.map(|key| member(&SecretKey::from_bytes(&key).public())))
 }

@@ -25,7 +25,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify, oneshot, watch};
 
-use super::{error::PrivateTopicError, persistence::TopicPersistence};
+use super::{
+    error::PrivateTopicError, persistence::TopicPersistence, refusals::Refusals,
+    removals::RemovalSource,
+};
 use crate::discovery::dht_record::RecordKeys;
 
 /// One private topic: its secrets, and its members as far as this gateway knows them.
@@ -47,12 +50,15 @@ pub struct PrivateTopic {
     pub(super) met: parking_lot::Mutex<BTreeSet<MemberId>>,
     /// For an admin: the members that each member says were excluded.
     pub(super) disputes: parking_lot::Mutex<BTreeMap<MemberId, BTreeSet<MemberId>>>,
+    pub(super) refusals: parking_lot::Mutex<Refusals>,
     /// Tells the pipeline of a pause.
     pub(super) topics: PrivateTopics,
     /// An endpoint that knows the topic and is not a member. After a restore, it may have a newer roster.
     pub(super) caller: watch::Sender<Option<MemberId>>,
     /// The details should be saved soon.
     pub(super) unsaved: Notify,
+    /// Events have moved to the review queue. Neighbors may have copies that free them.
+    pub(super) withdrawn: Notify,
     /// The swarms to be in may have changed.
     pub changed: Notify,
     /// Repeat the handshakes with the neighbors, to pass on a change.
@@ -117,9 +123,11 @@ impl PrivateTopic {
             changed: Notify::new(),
             met: Default::default(),
             disputes: Default::default(),
+            refusals: Default::default(),
             topics,
             caller: Default::default(),
             unsaved: Notify::new(),
+            withdrawn: Notify::new(),
             near: Notify::new(),
             far: Notify::new(),
         })
@@ -272,9 +280,10 @@ impl PrivateTopic {
         // the state in memory and the swarms could differ, or a caller that is not polled could hold the
         // lock.
         let (done, stepped) = oneshot::channel();
+        let source = if far { RemovalSource::Command } else { RemovalSource::Report };
         let own = self.clone();
         self.tasks.spawn("step of a private topic", async move {
-            let outputs = own.step_now(step).await;
+            let outputs = own.step_now(step, source).await;
             let _ = done.send(outputs.map(|outputs| own.wake(outputs, far)));
         });
         stepped.await.unwrap_or(Err(PrivateTopicError::Stopping))
@@ -301,7 +310,11 @@ impl PrivateTopic {
         outputs
     }
 
-    async fn step_now(&self, step: impl Step) -> Result<Vec<Output>, PrivateTopicError> {
+    async fn step_now(
+        &self,
+        step: impl Step,
+        source: RemovalSource,
+    ) -> Result<Vec<Output>, PrivateTopicError> {
         let left = self.turn.lock().await;
         if *left {
             // The topic's secrets are deleted and must not be saved again.
@@ -312,10 +325,16 @@ impl PrivateTopic {
         let mut outputs = with_moment(|moment| step(&mut next, moment));
         if outputs.contains(&Output::Persist) {
             let is_named = self.name_members(&next, next.admitted(), Default::default());
+            if next.removed() != before.removed()
+                || before.is_unconfirmed() != next.is_unconfirmed()
+            {
+                self.apply_removals(&next, before.is_unconfirmed(), source).await?;
+            }
             self.keep.save(&next, &before).await?;
             let has_admitted = next.admitted().any(|admission| !before.is_member(admission.member));
             let has_changed = has_admitted
                 || next.is_unconfirmed() != before.is_unconfirmed()
+                || next.is_outdated() != before.is_outdated()
                 || next.disputed() != before.disputed();
             outputs.extend((has_admitted || is_named).then_some(Output::Spread));
             self.epochs.store(Arc::new(next));

@@ -45,6 +45,7 @@ impl FailedTopics {
             state: TopicPhase::Failed,
             reason: Some(reason),
             paused: None,
+            not_accepted: None,
             neighbors: Vec::new(),
             first_neighbor_ms: None,
             steps: BTreeMap::new(),

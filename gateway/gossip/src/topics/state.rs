@@ -75,6 +75,9 @@ pub struct TopicStatus {
     /// Why a private topic sends nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
+    /// Why this gateway is probably no longer a member of a private topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_accepted: Option<String>,
     pub neighbors: Vec<NeighborStatus>,
     /// From joining to the first neighbor, in milliseconds.
     pub first_neighbor_ms: Option<u64>,
@@ -174,6 +177,11 @@ impl TopicState {
     /// Why no events are sent.
     pub fn pause(&self) -> Option<Pause> {
         self.private_topic.as_ref()?.pause()
+    }
+
+    /// See [`PrivateTopic::not_accepted`].
+    pub fn not_accepted(&self) -> Option<&'static str> {
+        self.private_topic.as_ref()?.not_accepted()
     }
 
     /// Whether events may be requested from this peer by id.
@@ -472,6 +480,7 @@ impl TopicState {
             state: known.phase(self.joining_since),
             reason: None,
             paused: self.pause().map(|pause| pause.text().to_owned()),
+            not_accepted: self.not_accepted().map(str::to_owned),
             neighbors,
             first_neighbor_ms: known.first_neighbor.map(millis),
             steps: known.steps(),

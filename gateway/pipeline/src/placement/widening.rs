@@ -34,6 +34,12 @@ impl Placing<'_> {
             Audience::Local(reason) if reason.is_inherent() => {
                 matches!(authority, Authority::ShareLocal | Authority::Deliberate)
             }
+            // An export marks it as private, which must not end its wait.
+            Audience::Local(LocalReason::Waiting)
+                if matches!(self.way.target, Target::Marked(_)) =>
+            {
+                wanted.audience != Audience::Isolated
+            }
             Audience::Local(_) => authority != Authority::None,
             // Its topic was not joined when it was first imported.
             Audience::Isolated if matches!(self.way.target, Target::Marked(_)) => {

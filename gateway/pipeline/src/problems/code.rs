@@ -72,8 +72,14 @@ codes! {
     TopicFailed = "topic_failed", Serious;
     /// A private topic sends nothing, because its members are not confirmed.
     TopicPaused = "topic_paused", Serious;
+    /// The members of a private topic refuse this gateway.
+    TopicNotAccepted = "topic_not_accepted", Serious;
+    /// Guests, readers, sites or phones cannot read private topics until the operator confirms them.
+    AccessUnconfirmed = "access_unconfirmed", Serious;
     /// Answers are not shared until a restored private topic has its history.
     AnswersWaiting = "answers_waiting", Serious;
+    /// Answers are not shared until the events arrive that they answer, which may be private.
+    TargetMissing = "target_missing", Warning;
     /// The outbox is on, but there is no owner.
     OutboxWithoutOwner = "outbox_without_owner", Serious;
     /// An owner has no usable write relay.
@@ -132,8 +138,12 @@ impl ProblemCode {
             | Self::StreamAway
             | Self::StreamIncomplete
             | Self::InboxClosed
+            | Self::TopicNotAccepted
             | Self::JobFailing => 20,
-            Self::StreamRefused | Self::StreamStopped | Self::AnswersWaiting => 10,
+            Self::StreamRefused
+            | Self::StreamStopped
+            | Self::AnswersWaiting
+            | Self::TargetMissing => 10,
             _ => 0,
         }
     }

@@ -13,7 +13,7 @@ use crate::{
     placement::{PluginChoice, WayIn},
     refusals::{Cause, Grounds},
     retry::Discard,
-    review::Waiting,
+    review::{FROM_REMOVED_MEMBER, Waiting},
 };
 
 /// Applies the policy's decision.
@@ -51,9 +51,25 @@ pub(super) fn conclude(
         let decision = evaluate_public(&deciding, shared, policy);
         decision.map_or(Ok(()), |decision| apply(&mut deciding, decision, false, policy))
     });
-    match (applied, review) {
-        (Err(refused), _) => deciding.answer(refused),
-        (Ok(()), Some(reason)) if needs_review(&deciding) => {
+    if let Err(refused) = applied {
+        return deciding.answer(refused);
+    }
+    let origin = &deciding.way.origin;
+    let private = &shared.routing.private;
+    if deciding.related.present.is_none() {
+        if private.is_from_removed(origin) {
+            let reason = FROM_REMOVED_MEMBER.to_owned();
+            return hold_for_review(deciding, reason, Effects::default(), shared);
+        }
+        if private.is_from_unconfirmed(origin)
+            && !deciding.is_ephemeral()
+            && let Some((topic, peer)) = origin.peer()
+        {
+            shared.writer.record_unconfirmed(deciding.event.id, topic.clone(), peer);
+        }
+    }
+    match review {
+        Some(reason) if needs_review(&deciding) => {
             hold_for_review(deciding, reason, effects, shared)
         }
         _ => accept(deciding, effects, shared),
@@ -147,7 +163,11 @@ fn hold_for_review(deciding: PendingDecision, reason: String, effects: Effects, 
     );
     let PendingDecision { event, way, account, placed, reply, permits, .. } = deciding;
     let writer = shared.writer.clone();
-    let discard = discard_of(&way, DiscardReason::Held, grounds.plugin.clone());
+    // Without a record, the copy of another member is still fetched.
+    let discard = match reason.as_str() {
+        FROM_REMOVED_MEMBER => None,
+        _ => discard_of(&way, DiscardReason::Held, grounds.plugin.clone()),
+    };
     let mut placement = placed.placement;
     // An approved event is shared at once, so the queue gets the placement that would follow the deferral.
     if let Some(deferred) = placed.deferred {

@@ -99,7 +99,7 @@ impl Grants {
     }
 
     /// Returns the ids of the plugins that have an entry.
-    pub(super) fn ids(&self) -> impl Iterator<Item = &str> {
+    pub fn ids(&self) -> impl Iterator<Item = &str> {
         self.plugins.keys().map(String::as_str)
     }
 
@@ -168,6 +168,14 @@ impl Grants {
             if capability.needs_grant && !of.grant.contains(capability) {
                 of.grant.push(capability.clone());
             }
+        }
+        self.tidy(id);
+    }
+
+    /// Revokes the capabilities of a plugin that are not among these.
+    pub fn limit(&mut self, id: &str, capabilities: &[Capability]) {
+        if let Some(of) = self.plugins.get_mut(id) {
+            of.grant.retain(|capability| capabilities.contains(capability));
         }
         self.tidy(id);
     }

@@ -64,7 +64,7 @@ pub(crate) async fn answer(
     let (own_urls, shared) = (relay.own_urls.clone(), relay.clone());
     let rights = Box::new(move |key: Option<PublicKey>| {
         // That port serves only owners and guests. Under access rules, the own page is a signed-in one.
-        let is_owner = is_phone && key.is_some_and(|key| shared.owners.contains(&key));
+        let is_owner = is_phone && key.is_some_and(|key| shared.serves_phone_of(&key));
         let identity = if is_owner && identity.role == Role::Remote {
             Role::Program.into()
         } else {
@@ -105,7 +105,7 @@ fn rights(
     let is_allowed =
         |action| access.unwrap_or_else(|| relay.access.refusal(&viewer, action).is_none());
     let topics = |action| {
-        let is_guest = |topic| key.is_some_and(|key| relay.private.guests(topic).contains(&key));
+        let is_guest = |topic| key.is_some_and(|key| relay.private.is_guest(topic, &key));
         BTreeSet::from_iter(
             viewer
                 .private_topics()

@@ -133,7 +133,7 @@ impl Session {
 
     /// Whether the key may use the topic of this URL, whatever the access rules say.
     pub(super) fn is_guest(&self, key: &PublicKey) -> bool {
-        matches!(&self.scope, Scope::Topic(name) if self.relay.private.guests(name).contains(key))
+        matches!(&self.scope, Scope::Topic(name) if self.relay.private.is_guest(name, key))
             && !self.relay.moderation.rules().banned_pubkeys.contains_key(key)
     }
 

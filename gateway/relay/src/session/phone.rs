@@ -28,6 +28,8 @@ const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) const OWNERS_ONLY: &str = "this address serves only the owners of the gateway";
+const UNCONFIRMED: &str =
+    "the gateway was restored; its operator must confirm this key (`nostr-gateway access list`)";
 
 /// An owner, and the messages that arrived before their AUTH.
 struct Admitted {
@@ -60,6 +62,13 @@ pub(crate) async fn run_for_owner(
     };
     session.finish(end).await;
     tracing::debug!("disconnected");
+}
+
+impl Relay {
+    /// Whether this key is an owner's, and does not wait for a confirmation after a restore.
+    pub(crate) fn serves_phone_of(&self, key: &PublicKey) -> bool {
+        self.owners.contains(key) && !self.private.is_unconfirmed_owner(key)
+    }
 }
 
 impl Session {
@@ -133,11 +142,12 @@ impl Session {
         else {
             return Ok(None);
         };
-        let other = key.as_ref().ok().filter(|key| !self.relay.owners.contains(key));
+        let other = key.as_ref().ok().filter(|key| !self.relay.serves_phone_of(key));
         if other.is_some_and(|key| self.is_guest(key)) {
             self.viewer.make_visitor();
-        } else if other.is_some() {
-            *refusal = Reason::restricted(OWNERS_ONLY);
+        } else if let Some(other) = other {
+            let is_unconfirmed = self.relay.owners.contains(other);
+            *refusal = Reason::restricted(if is_unconfirmed { UNCONFIRMED } else { OWNERS_ONLY });
             key = Err(refusal.clone());
         }
         let owner = key.as_ref().ok().copied();

@@ -149,7 +149,7 @@ impl World {
             }
             Way::Share(topic) => {
                 let command: Box<dyn AnyCommand> =
-                    Box::new(Share { id: event.id.to_string(), topic: name(topic) });
+                    Box::new(Share { id: event.id.to_string(), topic: Some(name(topic)) });
                 (client(Client::Program), Target::Shared(name(topic)), Some(command))
             }
             Way::Approve(topic) => {

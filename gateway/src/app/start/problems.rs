@@ -7,7 +7,7 @@ use crate::{
     app::GatewayCore,
     gossip::{self, Gossip, config::IrohRelays},
     pipeline::problems::ProblemSource,
-    problems::{Internet, Problems, TunnelWarning, clock::ClockMonitor},
+    problems::{Internet, Problems, TunnelWarning, UnconfirmedAccess, clock::ClockMonitor},
 };
 
 impl Startup<'_> {
@@ -17,7 +17,7 @@ impl Startup<'_> {
         gossip: &Arc<Gossip>,
         sources: [Arc<dyn ProblemSource>; 4],
     ) -> Arc<Problems> {
-        let GatewayCore { store, plugins, relays, .. } = self.local.clone();
+        let GatewayCore { store, plugins, relays, private, .. } = self.local.clone();
         let clock = Arc::new(ClockMonitor::default());
         let mut servers = gossip::doctor::servers(&self.config.endpoint);
         // The comparison connects directly, which a server behind a proxy must not see.
@@ -29,8 +29,9 @@ impl Startup<'_> {
         self.spawn_until_stop("running time", store.clone().record_running_time());
 
         let tunnel = Arc::new(TunnelWarning(self.tunnel_warning.clone()));
+        let access = Arc::new(UnconfirmedAccess { store: store.clone(), private });
         let mut all: Vec<Arc<dyn ProblemSource>> =
-            vec![store, gossip.clone(), plugins, clock, tunnel];
+            vec![store, gossip.clone(), plugins, clock, tunnel, access];
         all.extend(sources);
         let gossip = gossip.clone();
         let has_iroh_relays = self.config.endpoint.iroh_relays != IrohRelays::Disabled;

@@ -24,7 +24,8 @@ use crate::{
     store::backup::{self, BackupError},
     tasks,
 };
-use files::{KEY, PLUGINS};
+use files::KEY;
+pub use files::PLUGINS;
 
 pub const ALL: &[Entry] = &[
     entry::<Backup>("`file`: absolute path [`with_key`: true]"),

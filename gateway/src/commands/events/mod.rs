@@ -33,7 +33,7 @@ pub const ALL: &[Entry] = &[
         "`filter`: JSON as a string [`topic`, `count`: true, with it `peer` or `waiting`: true]",
     ),
     entry::<Delete>("`filter`: JSON as a string [`topic`, `peer`]"),
-    entry::<Share>("`id`, `topic`"),
+    entry::<Share>("`id` [`topic`]"),
 ];
 
 /// Bytes of events per step; a single event may be longer.

@@ -1,4 +1,4 @@
-//! Adds a stored event to a topic, which widens its audience.
+//! Adds a stored event to a topic, which widens its audience, or shares an answer that waits.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::event_id;
 use crate::{
     clock::unix_now,
     commands::{Audited, Command, CommandError, Context, Needs, topic},
-    pipeline::{Candidate, Origin, Outcome, Target},
+    pipeline::{Candidate, Origin, Outcome, Target, WayOut},
     protocol::{EventId, TopicName},
 };
 
@@ -19,15 +19,16 @@ use crate::{
 pub struct Share {
     /// The event: 64 hex digits, note1… or nevent1…
     pub id: String,
-    /// A joined topic
+    /// A joined topic. Without one, an answer that waits becomes public, as its client intended
     #[arg(long, value_name = "NAME", value_parser = topic::name)]
-    pub topic: TopicName,
+    #[serde(default)]
+    pub topic: Option<TopicName>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Shared {
     id: EventId,
-    topic: TopicName,
+    topic: Option<TopicName>,
     audience: String,
     already: bool,
 }
@@ -38,33 +39,47 @@ impl Command for Share {
     type Reply = Shared;
 
     async fn run(&self, gateway: &Context) -> Result<Shared, CommandError> {
-        let (core, id, topic) = (gateway.core()?, event_id(&self.id)?, self.topic.clone());
-        gateway.require_joined(&topic)?;
+        let core = gateway.core()?;
+        let id = event_id(&self.id)?;
         let unknown = || CommandError::unknown(format!("the event {id} is not stored here"));
         let refused = |why: &str| CommandError::refused(format!("{id} was not shared: {why}"));
+        let (target, way_out) = match &self.topic {
+            Some(topic) => {
+                gateway.require_joined(topic)?;
+                (Target::Shared(topic.clone()), core.private.way_out(topic))
+            }
+            None => {
+                let answer = gateway.store.waiting_answers(Some(id)).await?.pop();
+                let why = format!("{id} is no answer that waits, so --topic NAME is required");
+                let answer = answer.ok_or_else(|| CommandError::invalid(why))?;
+                (Target::Released(answer.sharing.topics), WayOut::PublicTopic)
+            }
+        };
         let event =
             Arc::unwrap_or_clone(gateway.store.locate(id).await?.ok_or_else(unknown)?.event);
         if event.is_protected() {
             return Err(refused("only its author may send a protected event elsewhere (NIP-70)"));
         }
-        if let Some(why) = core.private.way_out(&topic).bars(&event, unix_now()) {
+        if let Some(why) = way_out.bars(&event, unix_now()) {
             return Err(refused(why));
         }
-        let (origin, target) =
-            (Origin::of_log_name("client").by_operator(), Target::Shared(topic.clone()));
+        let origin = Origin::of_log_name("client").by_operator();
         let outcome = core.ingest.submit(Candidate { event, origin, target }).await;
         if let Some(reason) = outcome.refusal() {
             return Err(refused(&reason.to_string()));
         }
         let placement = gateway.store.locate(id).await?.ok_or_else(unknown)?.placement;
-        if !placement.topics.contains(&topic) {
+        if self.topic.as_ref().is_some_and(|topic| !placement.topics.contains(topic)) {
             return Err(refused(
                 "a plugin withholds it, or it deletes events that are not in this topic",
             ));
         }
-        let (audience, already) =
-            (placement.audience.name().to_owned(), outcome == Outcome::Duplicate);
-        Ok(Shared { id, topic, audience, already })
+        Ok(Shared {
+            id,
+            topic: self.topic.clone(),
+            audience: placement.audience.name().to_owned(),
+            already: outcome == Outcome::Duplicate,
+        })
     }
 
     fn audit(&self, reply: Option<&Shared>) -> Audited {
@@ -73,6 +88,7 @@ impl Command for Share {
     }
 
     fn text(&self, Shared { topic, audience, already, .. }: &Shared) -> String {
+        let Some(topic) = topic else { return format!("the event is {audience}\n") };
         format!(
             "the event is {} in {topic}; it is {audience}\n",
             if *already { "already" } else { "now" }

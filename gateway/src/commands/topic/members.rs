@@ -14,7 +14,7 @@ use crate::{
         format::{ago, joined, plain, table},
         peer_names::PeerNames,
     },
-    gossip::{MemberList, MemberStatus},
+    gossip::{MemberList, MemberStatus, OpenInvite},
     page::Role,
     protocol::{PublicKey, TopicName},
 };
@@ -32,10 +32,13 @@ pub struct Members {
     pub list: MemberList,
     #[serde(default)]
     guests: Vec<String>,
+    /// The invites that this command has ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ended_invites: Vec<OpenInvite>,
 }
 
 impl Members {
-    async fn read(gateway: &Context, name: &TopicName) -> Result<Self, CommandError> {
+    pub async fn read(gateway: &Context, name: &TopicName) -> Result<Self, CommandError> {
         let list = gateway
             .gossip()?
             .membership()
@@ -44,6 +47,7 @@ impl Members {
             name: name.clone(),
             list,
             guests: gateway.private.guests(name).iter().map(PublicKey::npub).collect(),
+            ended_invites: Vec::new(),
         })
     }
 
@@ -62,8 +66,18 @@ impl Members {
         }
     }
 
-    pub async fn after_removal(gateway: &Context, name: &TopicName) -> Result<Self, CommandError> {
-        Self::wait_for(gateway, name, |list| list.removals.is_empty()).await
+    /// The members after a command, which has ended the invites of `self` if it `has_removed` one.
+    pub async fn after_change(
+        self,
+        gateway: &Context,
+        has_removed: bool,
+    ) -> Result<Self, CommandError> {
+        let mut after =
+            Self::wait_for(gateway, &self.name, |list| list.removals.is_empty()).await?;
+        if has_removed {
+            after.ended_invites = self.list.open_invites;
+        }
+        Ok(after)
     }
 
     /// The id of the only member with this name, or this beginning of its id.
@@ -89,10 +103,46 @@ impl Members {
         self.list.removals.iter().map(|removal| format!("not yet known to have heard that {} is removed, and may still send to it: {}\n", plain(&removal.name), joined(&removal.uninformed))).collect()
     }
 
+    /// A member may have admitted their holders, while this gateway was offline.
+    pub fn ended_invites(&self) -> String {
+        if self.ended_invites.is_empty() {
+            return String::new();
+        }
+        format!(
+            "ended invites: {}. Their holders need a new one, even if they already take part\n",
+            describe_invites(&self.ended_invites)
+        )
+    }
+
+    /// Who reads through the gateways of the other members.
+    fn readers(&self) -> String {
+        let mut text = String::new();
+        for member in &self.list.members {
+            let label = plain(member.name.as_ref().unwrap_or(&member.short_id));
+            let Some(readers) = &member.readers else {
+                text += &format!("{label} has not reported who else reads there\n");
+                continue;
+            };
+            let place = if member.is_self { String::new() } else { format!(" at {label}") };
+            text.extend(readers.readers.iter().map(|key| format!("reader{place}: {key}\n")));
+            if !member.is_self {
+                text.extend(readers.guests.iter().map(|key| format!("guest{place}: {key}\n")));
+                if readers.unlisted > 0 {
+                    text += &format!("further guests or readers{place}: {}\n", readers.unlisted);
+                }
+            }
+            if readers.is_open {
+                text += &format!("readers{place}: all clients of the relay (replicas)\n");
+            }
+        }
+        text
+    }
+
     pub fn text(&self) -> String {
         let (list, topic) = (&self.list, self.name.quoted());
         if !list.is_admitted {
-            return "waiting for a member to admit this gateway\n".to_owned();
+            let why = String::from_iter(list.not_accepted.iter().map(|why| format!("{why}\n")));
+            return format!("waiting for a member to admit this gateway\n{why}");
         }
         let rows = Vec::from_iter(list.members.iter().map(|member| {
             vec![
@@ -102,6 +152,8 @@ impl Members {
                     "this gateway".to_owned()
                 } else if member.online {
                     "online".to_owned()
+                } else if member.refuses {
+                    "refuses this gateway".to_owned()
                 } else {
                     ago(member.last_seen)
                 },
@@ -111,8 +163,13 @@ impl Members {
         }));
         let mut text = table(&["NAME", "ID", "LAST SEEN", "SECRET", "WRITES FROM IT"], &rows);
         text.extend(self.guests.iter().map(|guest| format!("guest: {guest}\n")));
+        text += &self.readers();
+        if !list.open_invites.is_empty() {
+            text += &format!("open invites: {}\n", describe_invites(&list.open_invites));
+        }
+        text += &self.ended_invites();
         text += &self.removals();
-        text.extend(list.paused.iter().map(|why| format!("{why}\n")));
+        text.extend(list.not_accepted.iter().chain(&list.paused).map(|why| format!("{why}\n")));
         for MemberStatus { short_id: id, disputed, is_admin, is_self, .. } in &list.members {
             if *disputed {
                 text += &format!(
@@ -134,6 +191,19 @@ impl Members {
         }
         text
     }
+}
+
+/// Like `for Carol; 2 without a name, for one gateway`.
+fn describe_invites(invites: &[OpenInvite]) -> String {
+    let holders = invites.iter().filter_map(|invite| invite.holder.as_ref());
+    let mut parts = Vec::from_iter(holders.map(|holder| format!("for {}", plain(holder))));
+    for (once, admits) in [(true, "one gateway"), (false, "any number of gateways")] {
+        let count = invites.iter().filter(|one| one.holder.is_none() && one.once == once).count();
+        if count > 0 {
+            parts.push(format!("{count} without a name, for {admits}"));
+        }
+    }
+    parts.join("; ")
 }
 
 #[derive(Clone, Args, Serialize, Deserialize)]
@@ -180,9 +250,10 @@ impl Command for TopicRemove {
     type Reply = Members;
 
     async fn run(&self, gateway: &Context) -> Result<Members, CommandError> {
-        let id = Members::read(gateway, &self.name).await?.find(&self.member)?;
+        let members = Members::read(gateway, &self.name).await?;
+        let id = members.find(&self.member)?;
         gateway.gossip()?.membership().rotate(&self.name, &[id], Some(0)).await?;
-        Members::after_removal(gateway, &self.name).await
+        members.after_change(gateway, true).await
     }
 
     fn audit(&self, _: Option<&Members>) -> Audited {
@@ -194,7 +265,8 @@ impl Command for TopicRemove {
     }
 
     fn text(&self, reply: &Members) -> String {
-        format!("removed {}; all open invites have ended\n{}", self.member, reply.removals())
+        let first = format!("removed {}; all open invites have ended\n", self.member);
+        first + &reply.ended_invites() + &reply.removals()
     }
 }
 
@@ -251,7 +323,7 @@ impl Command for TopicConfirm {
             .membership()
             .confirm(&self.name, &remove, &keep, self.share_answers)
             .await?;
-        Members::after_removal(gateway, &self.name).await
+        members.after_change(gateway, !remove.is_empty()).await
     }
 
     fn audit(&self, _: Option<&Members>) -> Audited {

@@ -121,8 +121,9 @@ impl Command for TopicRotate {
 
     async fn run(&self, gateway: &Context) -> Result<Members, CommandError> {
         let name = status(gateway, &self.name)?.name;
+        let members = Members::read(gateway, &name).await?;
         gateway.gossip()?.membership().rotate(&name, &self.exclude, self.grace_s).await?;
-        Members::after_removal(gateway, &name).await
+        members.after_change(gateway, !self.exclude.is_empty()).await
     }
 
     fn audit(&self, _: Option<&Members>) -> Audited {
@@ -135,7 +136,7 @@ impl Command for TopicRotate {
         if !self.exclude.is_empty() {
             text += "all open invites have ended; `topic invite` makes a new one\n";
         }
-        text + &reply.removals()
+        text + &reply.ended_invites() + &reply.removals()
     }
 }
 

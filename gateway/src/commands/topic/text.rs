@@ -30,6 +30,7 @@ pub fn table_of(topics: &[TopicStatus]) -> String {
 fn state(topic: &TopicStatus) -> String {
     let state = plain(topic.state);
     match (topic.state, &topic.reason) {
+        _ if topic.not_accepted.is_some() => format!("{state}, not accepted"),
         _ if topic.paused.is_some() => format!("{state}, paused"),
         (TopicPhase::Failed, Some(reason)) => format!("{state}: {reason}"),
         (TopicPhase::Joined | TopicPhase::Syncing, _) => {
@@ -52,6 +53,7 @@ pub fn details(details: &TopicDetails) -> String {
         ("first neighbor", first.unwrap_or_else(|| "none so far".to_owned())),
     ];
     rows.extend(topic.paused.clone().map(|why| ("paused", why)));
+    rows.extend(topic.not_accepted.clone().map(|why| ("not accepted", why)));
     rows.extend(strangers_since.map(|since| ("history", left_out(since))));
     rows.extend(["sync", "", ""].into_iter().zip(agreement.summary.iter().cloned()));
     rows.extend(private.iter().flat_map(private_rows));

@@ -91,7 +91,9 @@ export function composer(place, posted, parent) {
 	const kind = !parent || parent.kind === NOTE ? NOTE : parent.kind === CHAT ? CHAT : COMMENT;
 	const audience = !place.topic
 		? "Public, in your default topics. The outbox, if on, sends it to relays."
-		: [place.isPrivate ? "Only the members of " : "Public, in ", bdi(place.topic), place.isPrivate ? " get it." : "."];
+		: place.isPrivate
+			? ["Private: for the members of ", bdi(place.topic), ", and their guests and readers."]
+			: ["Public, in ", bdi(place.topic), "."];
 	const hint = muted(
 		audience,
 		!window.nostr && " To sign it, you need a browser extension (NIP-07), such as nos2x or Alby.",

@@ -1,4 +1,4 @@
-// The members and guests of a private topic, and its pause.
+// The members of a private topic with their guests and readers, and its pause.
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { bech32, publicKey } from "./keys.js";
@@ -33,6 +33,26 @@ function label(member, all) {
 	);
 }
 
+/** @type {(member: Reply.MemberStatus) => Child} Those who read at a member. This gateway's guests have their own card. */
+function readersAt({ readers, is_self }) {
+	if (!readers) return muted("Has not reported its guests and readers");
+	return [
+		!is_self && readers.guests.map((npub) => p("Guest: ", person(publicKey(npub)))),
+		readers.readers.map((npub) => p("Reader: ", person(publicKey(npub)))),
+		readers.unlisted > 0 && muted(`Further guests or readers: ${readers.unlisted}`),
+		readers.is_open && p("All clients of its relay read this topic."),
+	];
+}
+
+/** @type {(invites: Reply.OpenInvite[]) => Child} */
+function endingInvites(invites) {
+	const holders = invites.map(({ holder, once }) => holder ?? (once ? "one gateway" : "any number of gateways"));
+	return (
+		invites.length > 0 &&
+		p("These invites end, even if their holders already take part: for ", bdi(holders.join(", for ")), ".")
+	);
+}
+
 /** @type {(context: Context, top: HTMLElement, side: HTMLElement) => Refresh} */
 export function showMembers({ argument: name, refresh }, top, side) {
 	/** @type {<Verb extends "confirm" | "remove" | "allow" | "disallow">(verb: Verb, fields: object) => Promise<Commands[`topic_${Verb}`]>} */
@@ -43,7 +63,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 		const others = members.filter((member) => !member.is_self);
 		confirm(
 			"Go on with these members?",
-			"They will get what you write, even if one was removed  without your knowledge.",
+			"They will get what you write, even if one was removed without your knowledge.",
 			"Go on",
 			(values) => {
 				const remove = is_admin ? Object.keys(values) : [];
@@ -84,15 +104,21 @@ export function showMembers({ argument: name, refresh }, top, side) {
 		top,
 	);
 
-	const list = region((/** @type {Reply.Members} */ { members, removals, is_admin }) => [
+	const refusal = region(
+		(/** @type {string | null | undefined} */ why) => why && notice("warn", messageOf(why.split(";")[0]), "."),
+		top,
+	);
+
+	const list = region((/** @type {Reply.Members} */ { members, removals, is_admin, open_invites }) => [
 		members.map((member) => {
 			const about = label(member, members);
 			const remove = () =>
 				confirm(
 					`Remove ${about}?`,
-					"They keep what they have, and get nothing new from members that have heard of this. Open invites end.",
+					"They keep what they have, and get nothing new from members that have heard of this.",
 					"Remove",
 					() => run("remove", { member: member.id }),
+					endingInvites(open_invites),
 				);
 			return h(
 				"div",
@@ -104,10 +130,17 @@ export function showMembers({ argument: name, refresh }, top, side) {
 				member.disputed && badge("was removed before", "bad"),
 				!member.is_self &&
 					muted(
-						member.online ? "Online" : member.last_seen ? ["Last seen ", time(member.last_seen)] : "Not seen yet",
+						member.online
+							? "Online"
+							: member.refuses
+								? "Refuses this gateway"
+								: member.last_seen
+									? ["Last seen ", time(member.last_seen)]
+									: "Not seen yet",
 						` · ${member.has_secret ? "has" : "may lack"} the current secret`,
 					),
 				member.writers.map((npub) => p(person(publicKey(npub)))),
+				readersAt(member),
 			);
 		}),
 		removals.map((removal) =>
@@ -157,6 +190,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 	return async () => {
 		const state = await command("topic_members", { name });
 		pause.show(state);
+		refusal.show(state.not_accepted);
 		list.show(state);
 		guests.show(state.guests.map(publicKey));
 	};

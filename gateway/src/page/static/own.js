@@ -43,7 +43,9 @@ function delivery({ topic, isPrivate }, id) {
 			delivered.add([id]);
 			showDelivered();
 		} else {
-			control.textContent = state?.neighbors === 0 ? `Unconfirmed: no ${peer} online` : "Not confirmed yet";
+			// The rest is for the terminal.
+			const cause = state?.paused?.split(/[;:]/)[0] ?? (state?.neighbors === 0 && `no ${peer} online`);
+			control.textContent = cause ? `Unconfirmed: ${cause}` : "Not confirmed yet";
 			if (state?.neighbors) schedule(delays);
 		}
 	}

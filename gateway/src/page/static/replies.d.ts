@@ -415,16 +415,21 @@ declare namespace Reply {
 		last_seen: number | null;
 		name: string | null;
 		online: boolean;
+		readers: Readers | null;
+		refuses: boolean;
 		short_id: string;
 		writers: Array<string>;
 	};
 	type Members = {
 		catching_up: boolean;
+		ended_invites?: Array<OpenInvite>;
 		guests: Array<string>;
 		is_admin: boolean;
 		is_admitted: boolean;
 		members: Array<MemberStatus>;
 		name: TopicName;
+		not_accepted: string | null;
+		open_invites: Array<OpenInvite>;
 		paused: string | null;
 		removals: Array<Removal>;
 	};
@@ -473,6 +478,10 @@ declare namespace Reply {
 		without_home: number;
 	};
 	type OnFailure = "stop" | "pass";
+	type OpenInvite = {
+		holder: string | null;
+		once: boolean;
+	};
 	type OriginKind = "client" | "gossip" | "fetch" | "import" | "upstream";
 	type OwnerStatus = {
 		configured: boolean;
@@ -504,6 +513,7 @@ declare namespace Reply {
 		on: boolean;
 		owners: Array<string>;
 		problem: string | null;
+		unconfirmed?: Array<string>;
 		urls: Array<string>;
 	};
 	type PluginChanged = {
@@ -604,7 +614,7 @@ declare namespace Reply {
 		since: number;
 		subject: string;
 	};
-	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "answers_waiting" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
+	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
 	type PublicKey = string;
 	type PublishState = "sending" | "away" | "idle" | "slower" | "paused" | "waiting";
 	type PublishStatus = {
@@ -618,6 +628,12 @@ declare namespace Reply {
 		waiting: number;
 	};
 	type Queue = "review" | "job" | "sharing" | "delivery" | "stream";
+	type Readers = {
+		guests: Array<string>;
+		is_open: boolean;
+		readers: Array<string>;
+		unlisted: number;
+	};
 	type Refusals = {
 		dropped: number;
 		last_dropped_at: number | null;
@@ -853,6 +869,7 @@ declare namespace Reply {
 		joined_at: number;
 		name: TopicName;
 		neighbors: Array<NeighborStatus>;
+		not_accepted?: string | null;
 		paused?: string | null;
 		private: boolean;
 		reason: string | null;

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
-    Audience, DeferredSharing, LocalReason, Placement, StoreError, Write,
+    Audience, Awaited, DeferredSharing, LocalReason, Placement, StoreError, Write,
 };
 use nostr_gateway_protocol::{Event, EventId};
-use rusqlite::Connection;
+use rusqlite::{Connection, Row};
 
 use crate::{Store, audience, event_rows, write::remove};
 
@@ -28,19 +28,55 @@ pub struct DeferredEvent {
 }
 
 /// Records the event if its sharing is deferred, in the transaction that stores it. A copy that will be shared
-/// replaces one that will not.
+/// replaces one that will not, and no copy ends the wait for a target.
 pub(crate) fn defer(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
-    if let Some(DeferredSharing { client, then, topics }) = &write.deferred {
+    if let Some(DeferredSharing { client, then, topics, awaits }) = &write.deferred {
         let topics = serde_json::json!(topics).to_string();
-        connection
-            .prepare_cached(
-                "INSERT INTO held_events \
-                 VALUES (?1, ?2, ?3, CAST(unixepoch('subsec') * 1000 AS INTEGER), ?4) \
-                 ON CONFLICT DO UPDATE SET client = ?2, topics = ?3, audience = ?4 WHERE audience <> 0",
-            )?
-            .execute((write.event.id.0, client, topics, audience::encode(*then, false)))?;
+        let audience = audience::encode(*then, false);
+        let mut insert = connection.prepare_cached(
+            "INSERT INTO held_events \
+             VALUES (?1, ?2, ?3, CAST(unixepoch('subsec') * 1000 AS INTEGER), ?4, ?5) \
+             ON CONFLICT DO UPDATE SET client = iif(audience = 0, client, ?2), \
+             topics = iif(audience = 0, topics, ?3), audience = iif(audience = 0, 0, ?4), \
+             awaits = iif(awaits = 'target', awaits, coalesce(?5, awaits))",
+        )?;
+        insert.execute((write.event.id.0, client, topics, audience, awaits.map(name)))?;
     }
     Ok(())
+}
+
+const fn name(awaited: Awaited) -> &'static str {
+    match awaited {
+        Awaited::Target => "target",
+        Awaited::History => "history",
+    }
+}
+
+pub(crate) fn awaited(row: &Row<'_>) -> rusqlite::Result<Option<Awaited>> {
+    let text = row.get_ref("awaits")?.as_str_or_null()?;
+    Ok([Awaited::Target, Awaited::History].into_iter().find(|one| Some(name(*one)) == text))
+}
+
+/// Whether a stored event is an answer that waits for its target, or has not been placed since that wait ended.
+pub(crate) fn awaits_target(connection: &Connection, row: i64) -> rusqlite::Result<bool> {
+    let sql = "SELECT 1 FROM events CROSS JOIN held_events USING (id) \
+               WHERE row = ?1 AND awaits IN ('target', 'ended') AND events.audience < 0";
+    connection.prepare_cached(sql)?.exists([row])
+}
+
+fn deferred_event(row: &Row<'_>) -> rusqlite::Result<DeferredEvent> {
+    let since_ms: i64 = row.get("since_ms")?;
+    Ok(DeferredEvent {
+        id: EventId(row.get("id")?),
+        sharing: DeferredSharing {
+            client: row.get("client")?,
+            then: audience::decode(row.get("audience")?, 1),
+            topics: serde_json::from_str(row.get_ref("topics")?.as_str()?).unwrap_or_default(),
+            awaits: awaited(row)?,
+        },
+        age: Duration::from_millis(since_ms.abs_diff(row.get("now_ms")?)),
+        since: since_ms.cast_unsigned() / 1_000,
+    })
 }
 
 pub(crate) fn cancel(connection: &Connection, id: &EventId) -> rusqlite::Result<()> {
@@ -61,23 +97,35 @@ impl Store {
         .await
     }
 
-    /// The events that were deferred first. If the clock was set back, this counts as time that passed.
+    /// The first events that wait only for time to pass. If the clock was set back, this counts as such time.
     pub async fn deferred_events(&self) -> Result<Vec<DeferredEvent>, StoreError> {
-        let sql = "SELECT id, client, topics, CAST(unixepoch('subsec') * 1000 AS INTEGER) - since_ms, \
-                   audience, since_ms / 1000 FROM held_events ORDER BY rowid LIMIT 500";
-        self.select(sql, (), |row| {
-            Ok(DeferredEvent {
-                id: EventId(row.get(0)?),
-                sharing: DeferredSharing {
-                    client: row.get(1)?,
-                    then: audience::decode(row.get(4)?, 1),
-                    topics: serde_json::from_str(&row.get::<_, String>(2)?).unwrap_or_default(),
-                },
-                age: Duration::from_millis(row.get::<_, i64>(3)?.unsigned_abs()),
-                since: row.get::<_, i64>(5)?.cast_unsigned(),
-            })
-        })
-        .await
+        let sql = "SELECT *, CAST(unixepoch('subsec') * 1000 AS INTEGER) AS now_ms FROM held_events \
+                   WHERE coalesce(awaits, 'ended') = 'ended' ORDER BY rowid LIMIT 500";
+        self.select(sql, (), deferred_event).await
+    }
+
+    /// The answers that wait for their targets or for the history, oldest first; or only this one.
+    pub async fn waiting_answers(
+        &self,
+        only: Option<EventId>,
+    ) -> Result<Vec<DeferredEvent>, StoreError> {
+        let sql = "SELECT *, CAST(unixepoch('subsec') * 1000 AS INTEGER) AS now_ms FROM held_events \
+                   WHERE awaits <> 'ended' AND coalesce(id = ?1, true) ORDER BY rowid";
+        self.select(sql, [only.map(|id| id.0)], deferred_event).await
+    }
+
+    /// Changes what answers wait for. Those with `None` become due.
+    pub async fn set_awaited(
+        &self,
+        changes: Vec<(EventId, Option<Awaited>)>,
+    ) -> Result<(), StoreError> {
+        let saved = self.change(move |connection| {
+            let mut update = connection.prepare_cached(
+                "UPDATE held_events SET awaits = coalesce(?2, 'ended') WHERE id = ?1",
+            )?;
+            changes.iter().map(|(id, awaits)| update.execute((id.0, awaits.map(name)))).sum()
+        });
+        saved.await.map(drop)
     }
 
     /// Ends the deferral of these events. Each one that still waits stays local, for the reason beside it.

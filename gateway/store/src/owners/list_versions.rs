@@ -1,14 +1,17 @@
 //! The table `list_versions`: replaced versions of the owners' lists.
 
-use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_pipeline::{Audience, LocalReason, Placement, StoreError};
 use nostr_gateway_protocol::{Event, PublicKey, lists};
 use rusqlite::Connection;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Store,
-    write::{remove::parse, tombstones::Deleted},
+    Store, audience, versions,
+    write::{
+        remove::{parse, read_event},
+        tombstones::Deleted,
+    },
 };
 
 /// Versions of each list that are always kept. Of older ones, the longest of each day is kept for 90 days.
@@ -137,6 +140,28 @@ impl Store {
                    WHERE pubkey = ?1 AND kind = ?2 AND identifier = ?3 ORDER BY +created_at, id DESC";
         let address = (author.0, kind, identifier.to_owned());
         Ok(self.select(sql, address, |row| parse(&row.get::<_, String>(0)?)).await?.pop())
+    }
+
+    /// The newest version of a replaceable event that is no secret: it was not written only to a private topic.
+    pub async fn published_version(
+        &self,
+        author: PublicKey,
+        kind: u16,
+    ) -> Result<Option<Event>, StoreError> {
+        self.query(move |connection| {
+            let snapshot = connection.unchecked_transaction()?;
+            for row in versions::rows(&snapshot, &author, kind, "")? {
+                let Placement { audience, is_from_relay, .. } =
+                    audience::placement_of(&snapshot, row)?;
+                let may_be_private =
+                    audience.is_private() || audience == Audience::Local(LocalReason::Waiting);
+                if is_from_relay || !may_be_private {
+                    return Ok(Some(read_event(&snapshot, row)?));
+                }
+            }
+            Ok(None)
+        })
+        .await
     }
 
     /// An author's ten newest events of a kind.

@@ -14,7 +14,7 @@ use nostr_gateway_pipeline::{Owners, StoreError};
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::Connection;
 
-use super::Store;
+use super::{Store, access};
 
 impl Store {
     pub fn owners(&self) -> &Owners {
@@ -52,7 +52,11 @@ impl Store {
         configured: &[PublicKey],
     ) -> Result<(), StoreError> {
         let sql = "INSERT OR REPLACE INTO owners VALUES (?1, ?2)";
-        self.change(move |connection| connection.execute(sql, (key.0, added))).await?;
+        let saved = self.change(move |connection| {
+            access::add_version(connection)?;
+            connection.execute(sql, (key.0, added))
+        });
+        saved.await?;
         self.load_owners(configured).await
     }
 

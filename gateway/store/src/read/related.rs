@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use nostr_gateway_pipeline::{Audience, Origin, Placement, Related, StoreError, Viewer};
+use nostr_gateway_pipeline::{
+    Audience, LocalReason, Origin, Placement, Related, StoreError, Viewer,
+};
 use nostr_gateway_protocol::{
     Event, EventId, TopicName, kinds,
     references::{self, Reference},
@@ -12,6 +14,7 @@ use rusqlite::Connection;
 use crate::{
     Store, audience, deletion_targets, discarded, event_rows,
     memory::{MemoryIndex, bloom::prefix},
+    owners::deferred_sharing,
     removed_private, review_queue, versions,
 };
 
@@ -25,7 +28,8 @@ impl Store {
     pub(crate) fn related_to(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
         let memory = &*self.memory;
         // What peers and relays deliver is known where it comes from, so it follows no private event.
-        let may_be_private = origin.is_explicit() && self.has_private_events();
+        let may_be_private =
+            origin.is_explicit() && (self.has_private_events() || !self.private.is_empty());
         let affects =
             event.identifier().is_some() || matches!(event.kind, kinds::DELETION | kinds::VANISH);
         if !may_be_private && !affects && !memory.ids.may_contain(prefix(&event.id.0)) {
@@ -41,7 +45,8 @@ impl Store {
                 if related.present.is_none() {
                     related.present = unstored_private(&snapshot, memory, &event.id)?;
                 }
-                related.answered = answered(&snapshot, memory, event)?;
+                add_answered(&snapshot, memory, event, &mut related)?;
+                related.hinted_topics = hinted_topics(&snapshot, memory, event)?;
             }
             Ok(related)
         })
@@ -92,14 +97,39 @@ fn unstored_private(
     Ok(found.filter(|found| matches!(found.audience, Audience::Private | Audience::Isolated)))
 }
 
-fn answered(
+/// See [`Related::hinted_topics`]. A client's local copy does not show where an event is from.
+fn hinted_topics(
     connection: &Connection,
     memory: &MemoryIndex,
     event: &Event,
-) -> rusqlite::Result<Vec<Placement>> {
-    let mut answered = Vec::new();
+) -> rusqlite::Result<Vec<String>> {
+    let mut topics = Vec::new();
+    for (reference, topic) in references::topic_hints(event) {
+        let row = super::context::named_rows(connection, memory, &reference)?.first().copied();
+        let target = row.map(|row| audience::placement_of(connection, row)).transpose()?;
+        let is_public = target.is_some_and(|target| {
+            target.is_from_relay
+                || matches!(
+                    target.audience,
+                    Audience::Public | Audience::Local(LocalReason::Fetched)
+                )
+        });
+        if !is_public {
+            topics.push(topic);
+        }
+    }
+    Ok(topics)
+}
+
+/// Fills [`Related::answered`] and [`Related::answers_waiting`].
+fn add_answered(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    event: &Event,
+    Related { answered, answers_waiting, .. }: &mut Related,
+) -> rusqlite::Result<()> {
     if kinds::is_list_or_profile(event.kind) {
-        return Ok(answered);
+        return Ok(());
     }
     if let Some(identifier) = event.identifier() {
         let rows = versions::rows(connection, &event.pubkey, event.kind, identifier)?;
@@ -122,10 +152,10 @@ fn answered(
                 let key = removed_private::address_key(&at.author, at.kind, &at.identifier);
                 answered.extend(removed_private::find(connection, &key)?);
             }
-            (Some(_), _) => {}
+            (Some(row), _) => *answers_waiting |= deferred_sharing::awaits_target(connection, row)?,
         }
     }
-    Ok(answered)
+    Ok(())
 }
 
 /// The stored events that this event replaces or deletes.

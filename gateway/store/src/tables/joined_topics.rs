@@ -1,10 +1,12 @@
 //! The tables of joined topics.
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_pipeline::{JoinSource, SavedPrivateTopic, SavedTopic, StoreError, TopicStore};
+use nostr_gateway_pipeline::{
+    JoinSource, PeerId, SavedPrivateTopic, SavedTopic, StoreError, TopicStore,
+};
 use nostr_gateway_protocol::TopicName;
 
-use super::{SmallTables, number, read_failed};
+use super::{SmallTables, number, read_failed, unconfirmed_events};
 
 /// Name, how and when it was joined, whether it is private.
 type Row = (String, String, i64, bool);
@@ -79,6 +81,14 @@ impl TopicStore for JoinedTable {
 
     fn save_private(&self, topic: SavedPrivateTopic) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(self.insert_private(topic))
+    }
+
+    fn withdraw_events(
+        &self,
+        topic: TopicName,
+        removed: Vec<(PeerId, u64)>,
+    ) -> BoxFuture<'_, Result<u64, StoreError>> {
+        Box::pin(unconfirmed_events::withdraw(&self.0, topic, removed))
     }
 
     fn load(&self) -> BoxFuture<'_, Result<Vec<SavedTopic>, StoreError>> {

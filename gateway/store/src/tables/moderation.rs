@@ -10,6 +10,7 @@ use rusqlite::Connection;
 
 use super::{SmallTables, read_failed};
 use crate::{
+    access,
     discarded::{number, release::forget},
     memory::topic_versions::ChangeTracker,
 };
@@ -49,13 +50,20 @@ fn apply(
             )?,
         };
     }
+    let mut changes_access = false;
     for (list, item) in &change.take {
         let sql = "DELETE FROM moderation WHERE list = ?1 AND item = ?2";
-        rows += connection.execute(sql, (list.name(), item))?;
+        let deleted = connection.execute(sql, (list.name(), item))?;
+        changes_access |= deleted > 0 && *list == RuleList::AllowedPubkeys;
+        rows += deleted;
     }
     for (list, item, text) in &change.put {
         let sql = "INSERT OR REPLACE INTO moderation (list, item, text) VALUES (?1, ?2, ?3)";
         rows += connection.execute(sql, (list.name(), item, text))?;
+        changes_access |= *list == RuleList::AllowedPubkeys;
+    }
+    if changes_access {
+        access::add_version(connection)?;
     }
     Ok(rows)
 }

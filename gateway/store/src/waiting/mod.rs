@@ -4,7 +4,7 @@
 mod downtimes;
 
 use nostr_gateway_pipeline::{
-    Audience, LocalReason, PUBLIC_DATA, PendingReview, Removal, StoreError,
+    Audience, Awaited, LocalReason, PUBLIC_DATA, PendingReview, Removal, StoreError,
 };
 use nostr_gateway_protocol::EventId;
 use rusqlite::{Connection, Row};
@@ -33,8 +33,10 @@ pub enum Wait {
     },
     /// Evidence that the client of a new author is no cache.
     NewAuthor,
-    /// A copy for a private topic, or the private event that it may answer.
+    /// A copy for a private topic.
     PrivateCopy,
+    /// It may answer a private event.
+    Answer(Awaited),
     /// `detail` says why the last attempt failed.
     Delivery {
         to: Destination,
@@ -81,9 +83,12 @@ const QUEUES: [Queue; 4] = [
         },
     },
     Queue {
-        rows: "SELECT id, since_ms / 1000 AS since, audience FROM held_events AS waiting WHERE true",
+        rows: "SELECT id, since_ms / 1000 AS since, audience, awaits FROM held_events AS waiting WHERE true",
         is_stored: true,
         wait: |row| {
+            if let Some(awaited) = deferred_sharing::awaited(row)? {
+                return Ok(Wait::Answer(awaited));
+            }
             Ok(match audience::decode(row.get("audience")?, 1) {
                 Audience::Local(LocalReason::Held) => Wait::NewAuthor,
                 _ => Wait::PrivateCopy,

@@ -28,6 +28,7 @@ use crate::{
     },
     open,
     owners::{deferred_sharing, list_versions, unfetched},
+    tables::unconfirmed_events,
     totals::WHOLE_STORE,
     versions::{self, Version},
 };
@@ -210,6 +211,9 @@ impl Writer<'_> {
                 return Ok(WriteOutcome::Removed);
             }
             discarded::forget_removed(connection, event)?;
+        }
+        if !unconfirmed_events::end_review(connection, write)? {
+            return Ok(WriteOutcome::Duplicate);
         }
         let author = self.author(connection, event)?;
         if placement.audience != Audience::Public

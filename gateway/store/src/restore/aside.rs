@@ -1,17 +1,22 @@
-//! Reads what only moves forward from the database that a restore has set aside.
+//! Reads the database that a restore has set aside.
 
 use std::{collections::BTreeSet, path::Path};
 
-use nostr_gateway_pipeline::{Placement, SavedPrivateTopic, StoreError, files::Upload};
+use nostr_gateway_pipeline::{
+    PendingReview, Placement, SavedPrivateTopic, StoreError, files::Upload,
+};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Row};
 
-use crate::{Store, audience, open, removed_private::address_key};
+use crate::{
+    access::SavedAccess, audience, event_rows, open, removed_private::address_key, review_queue,
+    write::remove,
+};
 
 const PAGE: usize = 1_000;
 
 /// All its functions block. They fail if the database is damaged, or has an early format.
-pub struct Aside(Connection);
+pub struct Aside(pub(super) Connection);
 
 impl Aside {
     pub fn open(folder: &Path) -> Result<Self, StoreError> {
@@ -29,6 +34,40 @@ impl Aside {
             .query_map([], read)?
             .filter_map(Result::transpose)
             .collect::<Result<_, _>>()?)
+    }
+
+    /// See [`crate::Store::access_versions`]. For earlier formats, it is what their migration would write.
+    pub fn access_versions(&self) -> Result<BTreeSet<i64>, StoreError> {
+        let sql = if self.0.table_exists(None::<&str>, "access_versions")? {
+            "SELECT version FROM access_versions"
+        } else {
+            "SELECT (unixepoch(installed_on) << 30) + execution_time % (1 << 30) \
+             FROM _sqlx_migrations WHERE version = 1"
+        };
+        Ok(self.select(sql, |row| row.get(0).map(Some))?.into_iter().collect())
+    }
+
+    pub fn access(&self) -> Result<SavedAccess, StoreError> {
+        Ok(SavedAccess::read(&self.0)?)
+    }
+
+    /// The events that wait for a review or a job.
+    pub fn reviews(&self) -> Result<Vec<PendingReview>, StoreError> {
+        self.select("SELECT * FROM review_queue", |row| review_queue::read(row).map(Some))
+    }
+
+    /// The stored events that wait to be shared or delivered, or whose delivery has failed. Oldest first.
+    pub fn waiting_events(&self) -> Result<Vec<(Event, Placement)>, StoreError> {
+        let sql = "SELECT id FROM held_events UNION SELECT id FROM deliveries \
+                   WHERE state IN ('pending', 'failed') AND channel <> 'stream'";
+        let mut rows =
+            self.select(sql, |row| event_rows::row_of(&self.0, &EventId(row.get(0)?)))?;
+        rows.sort_unstable();
+        let mut events = Vec::new();
+        for row in rows {
+            events.push((remove::read_event(&self.0, row)?, audience::placement_of(&self.0, row)?));
+        }
+        Ok(events)
     }
 
     pub fn uploads(&self) -> Result<Vec<Upload>, StoreError> {
@@ -58,11 +97,6 @@ impl Aside {
         self.select("SELECT item, text FROM moderation WHERE list = 'banned_peers'", |row| {
             row.try_into().map(Some)
         })
-    }
-
-    /// Each topic with each web site or guest.
-    pub fn sites(&self) -> Result<Vec<(String, String)>, StoreError> {
-        self.select("SELECT topic, site FROM topic_sites", |row| row.try_into().map(Some))
     }
 
     /// The next requests to delete or vanish after a row, each with its row and whether no budget counts it.
@@ -107,27 +141,5 @@ impl Aside {
             );
         }
         Ok(keys)
-    }
-}
-
-impl Store {
-    /// Saves [`Aside::private_keys`] with those of their topics that are the `same` here. It applies from the next start.
-    pub async fn keep_private(
-        &self,
-        mut keys: Vec<(EventId, Vec<TopicName>)>,
-        same: &BTreeSet<TopicName>,
-    ) -> Result<(), StoreError> {
-        keys.iter_mut().for_each(|(_, topics)| topics.retain(|topic| same.contains(topic)));
-        let saved = self.change(move |connection| {
-            let mut insert = connection
-                .prepare("INSERT OR IGNORE INTO removed_private (key, topics) VALUES (?1, ?2)")?;
-            for (key, topics) in &keys {
-                if crate::event_rows::row_of(connection, key)?.is_none() {
-                    insert.execute((key.0, serde_json::json!(topics).to_string()))?;
-                }
-            }
-            Ok(keys.len())
-        });
-        saved.await.map(drop)
     }
 }

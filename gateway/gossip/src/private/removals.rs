@@ -1,0 +1,56 @@
+//! Keeps the events of removed members from spreading. An unconfirmed gateway fetches from members that may have
+//! been removed, so it takes those events out of the topic when it hears of the removal.
+
+use std::collections::BTreeSet;
+
+use nostr_gateway_pipeline::PeerId;
+use nostr_gateway_protocol::private::epochs::Epochs;
+
+use super::{PrivateTopic, PrivateTopicError};
+
+/// The largest expected difference between this clock and the admin's, in seconds.
+const MAX_CLOCK_SKEW_S: u64 = 86_400;
+
+/// How this gateway learns of removals.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RemovalSource {
+    /// Its operator or its plugin removes a member now.
+    Command,
+    /// They may have happened at any earlier time.
+    Report,
+}
+
+impl PrivateTopic {
+    /// Applies the removals in `next`, before that state is used. `was_unconfirmed` is about the one before it.
+    pub(super) async fn apply_removals(
+        &self,
+        next: &Epochs,
+        was_unconfirmed: bool,
+        source: RemovalSource,
+    ) -> Result<(), PrivateTopicError> {
+        let mut removed = Vec::new();
+        for (member, removed_at) in next.removed() {
+            let suspect_since = if was_unconfirmed || next.is_unconfirmed() {
+                0
+            } else if source == RemovalSource::Command {
+                u64::MAX
+            } else {
+                removed_at.saturating_sub(MAX_CLOCK_SKEW_S)
+            };
+            removed.push((PeerId(member.0), suspect_since));
+        }
+        // First, so that events in flight are held, too.
+        let peers = BTreeSet::from_iter(removed.iter().map(|(peer, _)| *peer));
+        self.topics.set_removed(self.name(), &peers);
+        let events = self.keep.store().withdraw_events(self.name().clone(), removed).await?;
+        if events > 0 {
+            tracing::warn!(
+                topic = %self.name(),
+                events,
+                "events of a removed member wait for review; see `nostr-gateway review list`"
+            );
+            self.withdrawn.notify_one();
+        }
+        Ok(())
+    }
+}

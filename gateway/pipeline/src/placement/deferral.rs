@@ -1,0 +1,110 @@
+//! Decides whether the sharing of an event is deferred, and what ends that.
+
+use nostr_gateway_protocol::{TopicName, kinds};
+
+use super::{Placing, WAITING};
+use crate::{Audience, LocalReason, Placement, SharingRule, Target};
+
+/// The sharing of an event that stays local first: its client may prove to be a cache or send the same event to a
+/// private topic, or it may answer a private event. Unrelated to a plugin's [`crate::Decision::Hold`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeferredSharing {
+    /// 0 if it was not published on `/`.
+    pub client: i64,
+    /// The audience afterwards. [`LocalReason::Held`] means public, unless the client proves to be a cache.
+    pub then: Audience,
+    pub topics: Vec<TopicName>,
+    /// `None` if it is due after some seconds.
+    pub awaits: Option<Awaited>,
+}
+
+/// What an answer waits for, however long that takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Awaited {
+    /// The answered event, whose relay hint may be the URL of a private topic.
+    Target,
+    /// The history of the restored private topics.
+    History,
+}
+
+impl Placing<'_> {
+    /// Splits a placement into what is stored now, and the sharing that is deferred.
+    pub(super) fn defer(&self, wanted: &Placement) -> (Placement, Option<DeferredSharing>) {
+        let mut now = wanted.clone();
+        if matches!(wanted.audience, Audience::Local(_)) {
+            now.topics.clear();
+        }
+        let rule = match self.way.target {
+            Target::Routed(rule) => Some(rule),
+            _ => None,
+        };
+        let awaits_target = self.awaits_target(wanted);
+        let waits_by_rule = rule.is_some_and(|rule| self.waits_by_rule(rule, wanted));
+        if awaits_target || waits_by_rule {
+            now.audience = WAITING;
+            now.topics.clear();
+        }
+        let is_held = rule.is_some() && wanted.audience == Audience::Local(LocalReason::Held);
+        let is_stored = self.event.class() != kinds::Class::Ephemeral;
+        if !(awaits_target && is_stored || waits_by_rule || is_held) {
+            return (now, None);
+        }
+        let rule = rule.unwrap_or_default();
+        let awaits = if awaits_target && is_stored {
+            Some(Awaited::Target)
+        } else if waits_by_rule && rule.awaits_history {
+            Some(Awaited::History)
+        } else {
+            None
+        };
+        let deferred = DeferredSharing {
+            client: rule.client,
+            then: wanted.audience,
+            topics: wanted.topics.clone(),
+            awaits,
+        };
+        (now, Some(deferred))
+    }
+
+    /// Whether the rule for `/` keeps the event from clients, because it may still turn out to be private.
+    fn waits_by_rule(&self, rule: SharingRule, wanted: &Placement) -> bool {
+        let may_become_private = match wanted.audience {
+            Audience::Public => true,
+            Audience::Local(reason) => !reason.is_inherent(),
+            Audience::Parties | Audience::Private | Audience::Isolated => false,
+        };
+        let present = self.related.present.as_ref().map(|present| present.audience);
+        (rule.waits || rule.awaits_history || present == Some(WAITING))
+            && may_become_private
+            && self.event.class() != kinds::Class::Ephemeral
+            && !self.is_resolved()
+            && self.event.kind != kinds::VANISH
+            && present.is_none_or(|present| {
+                present != Audience::Public && wanted.audience == Audience::Public
+            })
+    }
+
+    /// Whether the event would become public, although it may answer a private one that this gateway lacks.
+    fn awaits_target(&self, wanted: &Placement) -> bool {
+        let Self { way, related, routing, .. } = self;
+        let follows_answered = match &way.target {
+            Target::Routed(_) => true,
+            Target::Topics(_) => !self.is_deliberate(),
+            // A review has not decided whether the answered event is public.
+            Target::Approved(_) => self.client().is_some(),
+            Target::Found(_)
+            | Target::Marked(_)
+            | Target::Restored(_)
+            | Target::Shared(_)
+            | Target::Successor(_)
+            | Target::Released(_) => false,
+        };
+        let may_be_private = related.answers_waiting
+            || related.hinted_topics.iter().any(|topic| !routing.joined.contains(topic));
+        follows_answered
+            && may_be_private
+            && matches!(wanted.audience, Audience::Public | Audience::Local(LocalReason::Held))
+            && !routing.private.is_empty()
+            && self.may_follow_answered()
+    }
+}

@@ -1,0 +1,113 @@
+//! Keeps events and files through a restore: requests to delete, what waits, and uploads.
+
+use std::{collections::BTreeSet, fs, net::Ipv4Addr, sync::Arc};
+
+use futures_util::future::join_all;
+
+use super::Merge;
+use crate::{
+    pipeline::{
+        Audience, Candidate, EventWriter, Origin, Placement, Target,
+        files::{FOLDER, FileChange, FileStore},
+    },
+    protocol::{TopicName, hex, kinds},
+    store::restore::Aside,
+};
+
+impl Merge<'_> {
+    /// Links the uploads that are newer than the backup. Their notes return from members, which may lack the files.
+    pub(super) async fn keep_uploads(&self) -> anyhow::Result<()> {
+        let previous = self.folder.join(FOLDER);
+        let restored = self.data_dir.join(FOLDER);
+        if !previous.exists() {
+            return Ok(());
+        }
+        for upload in self.read("uploads", Aside::uploads).unwrap_or_default() {
+            let name = hex::encode(&upload.hash);
+            if !restored.join(&name).exists() {
+                self.core.store.change_files(FileChange::Uploaded(upload)).await?;
+                if let Err(error) = fs::create_dir_all(&restored)
+                    .and_then(|()| fs::hard_link(previous.join(&name), restored.join(&name)))
+                {
+                    tracing::warn!("cannot keep the upload {name} of the previous data: {error}");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Submits the requests to delete and to vanish. Of those in a budget, only the ones with a target here.
+    pub(super) async fn keep_requests(&self, same: &BTreeSet<TopicName>) -> anyhow::Result<()> {
+        let mut cursor = 0;
+        while let Some(page) =
+            self.read("deletions", |aside| aside.requests(cursor)).filter(|page| !page.is_empty())
+        {
+            let mut submitted = Vec::new();
+            for (row, event, placement, is_kept) in page {
+                cursor = row;
+                let related = self.core.store.related(&event, &Origin::Import)?;
+                if !is_kept && (related.present.is_some() || related.obsoleted.is_empty()) {
+                    continue;
+                }
+                let Placement { audience, topics, .. } = self.in_present_topics(placement, same);
+                let target = match audience {
+                    Audience::Public => Target::Restored(topics),
+                    Audience::Local(_) => Target::FETCHED,
+                    _ => Target::Marked(Placement::private(topics)),
+                };
+                // Only a client can ask this one relay.
+                let origin = if event.kind == kinds::VANISH && !event.asks_all_relays_to_vanish() {
+                    Origin::Client {
+                        connection: 0,
+                        address: Ipv4Addr::LOCALHOST.into(),
+                        viewer: Arc::default(),
+                    }
+                } else {
+                    Origin::Import
+                };
+                submitted.push(self.core.ingest.submit(Candidate { event, origin, target }));
+            }
+            let outcomes = join_all(submitted).await;
+            if let Some(failed) = outcomes.iter().find(|outcome| !outcome.is_settled()) {
+                tracing::warn!("cannot keep a deletion of the previous data: {}", failed.ok().1);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the events that wait for a review, to be shared, or for a delivery. Plugins have decided about them.
+    pub(super) async fn keep_waiting_events(
+        &self,
+        same: &BTreeSet<TopicName>,
+    ) -> anyhow::Result<()> {
+        let mut reviews = self.read("review queue", Aside::reviews).unwrap_or_default();
+        for review in &mut reviews {
+            review.placement = self.in_present_topics(review.placement.clone(), same);
+        }
+        self.core.store.keep_reviews(reviews).await?;
+
+        let waiting = self.read("waiting events", Aside::waiting_events).unwrap_or_default();
+        let submitted = waiting.into_iter().map(|(event, placement)| {
+            let target = Target::Approved(self.in_present_topics(placement, same));
+            self.core.ingest.submit(Candidate { event, origin: Origin::Import, target })
+        });
+        for outcome in join_all(submitted).await {
+            if let Some(reason) = outcome.refusal() {
+                tracing::warn!("cannot keep a waiting event of the previous data: {reason}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the topics that are not joined now, or whose names mean other topics.
+    fn in_present_topics(&self, mut placement: Placement, same: &BTreeSet<TopicName>) -> Placement {
+        let is_public = placement.audience == Audience::Public;
+        placement.topics.retain(|topic| {
+            same.contains(topic) || is_public && self.core.joined.contains(topic.as_str())
+        });
+        if placement.audience == Audience::Private && placement.topics.is_empty() {
+            placement.audience = Audience::Isolated;
+        }
+        placement
+    }
+}

@@ -1,0 +1,51 @@
+//! Keeps the grants of plugins through a restore.
+
+use std::{collections::BTreeSet, path::Path};
+
+use super::Merge;
+use crate::{
+    commands::backup::PLUGINS,
+    plugins::package::{
+        grants::{GrantedError, Grants},
+        installed,
+    },
+};
+
+fn has_plugin(data_dir: &Path, id: &str) -> bool {
+    installed::find(&data_dir.join(PLUGINS), id).is_ok_and(|folder| folder.is_some())
+}
+
+impl Merge<'_> {
+    /// Grants a plugin of the backup only what both sides grant. One that either side has disabled stays so.
+    pub(super) fn keep_grants(&self) -> Result<(), GrantedError> {
+        let mut grants = match Grants::read(&self.folder) {
+            Ok(previous) => previous,
+            Err(error) => {
+                tracing::warn!("cannot keep the grants of the previous data: {error}");
+                return Ok(());
+            }
+        };
+        let in_backup = Grants::read(self.data_dir).unwrap_or_default();
+        let ids = BTreeSet::from_iter(grants.ids().chain(in_backup.ids()).map(str::to_owned));
+        for id in &ids {
+            let is_restored = has_plugin(self.data_dir, id);
+            if is_restored {
+                grants.limit(id, in_backup.of(id));
+            }
+            if !in_backup.is_enabled(id) {
+                grants.enable(id, false);
+            } else if is_restored
+                && !has_plugin(&self.folder, id)
+                && grants.of(id) != in_backup.of(id)
+            {
+                // Without its grants it cannot start, and every event would be refused.
+                grants.enable(id, false);
+                tracing::warn!(
+                    "the plugin {id} is disabled, because it was removed after the backup; \
+                     `nostr-gateway plugin enable` grants it again"
+                );
+            }
+        }
+        if grants == in_backup { Ok(()) } else { grants.write(self.data_dir) }
+    }
+}

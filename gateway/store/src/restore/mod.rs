@@ -1,0 +1,48 @@
+//! Carries data over from the database that a restore has set aside, as `restore_rules.rs` declares.
+
+mod aside;
+mod rows;
+
+use std::collections::BTreeSet;
+
+use nostr_gateway_pipeline::{PendingReview, StoreError};
+use nostr_gateway_protocol::{EventId, TopicName};
+
+pub use aside::Aside;
+pub use rows::TableRows;
+
+use crate::{Store, event_rows, review_queue};
+
+impl Store {
+    /// Saves [`Aside::private_keys`] with those of their topics that are the `same` here. It applies from the next
+    /// start.
+    pub async fn keep_private(
+        &self,
+        mut keys: Vec<(EventId, Vec<TopicName>)>,
+        same: &BTreeSet<TopicName>,
+    ) -> Result<(), StoreError> {
+        keys.iter_mut().for_each(|(_, topics)| topics.retain(|topic| same.contains(topic)));
+        let saved = self.change(move |connection| {
+            let mut insert = connection
+                .prepare("INSERT OR IGNORE INTO removed_private (key, topics) VALUES (?1, ?2)")?;
+            for (key, topics) in &keys {
+                if event_rows::row_of(connection, key)?.is_none() {
+                    insert.execute((key.0, serde_json::json!(topics).to_string()))?;
+                }
+            }
+            Ok(keys.len())
+        });
+        saved.await.map(drop)
+    }
+
+    /// Adds [`Aside::reviews`] to the review queue, also beyond its limits.
+    pub async fn keep_reviews(&self, reviews: Vec<PendingReview>) -> Result<(), StoreError> {
+        let saved = self.change(move |connection| {
+            for review in &reviews {
+                review_queue::put(connection, review)?;
+            }
+            Ok(reviews.len())
+        });
+        saved.await.map(drop)
+    }
+}

@@ -15,9 +15,8 @@ use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 use super::{
-    error::PrivateTopicError,
-    introduction, recovery,
-    state::{PrivateTopic, PrivateTopicRegistry},
+    error::PrivateTopicError, introduction, recovery, registry::PrivateTopicRegistry,
+    state::PrivateTopic,
 };
 use crate::fetch::UNKNOWN;
 

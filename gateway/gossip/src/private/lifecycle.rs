@@ -1,15 +1,12 @@
 //! The operations of `Membership` on private topics: create, join, invite, rotate, leave, and export or import
-//! the admin key. Also rejoins saved topics at the start.
+//! the admin key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
-use nostr_gateway_pipeline::{
-    JoinSource, SavedPrivateTopic, StoreError, joined_topics::MAX_TOPICS,
-};
+use nostr_gateway_pipeline::{SavedPrivateTopic, joined_topics::MAX_TOPICS};
 use nostr_gateway_protocol::{
     TopicName, hex,
     private::{
@@ -22,13 +19,12 @@ use nostr_gateway_protocol::{
     topic_link::TopicLink,
 };
 use nostr_gateway_sys::clock::unix_now;
-use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 use super::{
     MemberList,
     actor::member,
-    persistence::{self, RestoreFailure, TopicPersistence},
+    persistence::{self, TopicPersistence},
     removals::RemovalSource,
     state::{PrivateStatus, PrivateTopic, with_moment},
 };
@@ -42,95 +38,11 @@ const GRACE: u64 = 600;
 /// The default of `sync.max_roster_age_s` up to version 0.2.0.
 const EARLIER_ROSTER_AGE_S: u64 = 3 * 86_400;
 
-/// Delays between attempts to read the secret of a topic after a restart. Each is twice as long as the one
-/// before.
-const MIN_BACKOFF: Duration = Duration::from_secs(2);
-const MAX_BACKOFF: Duration = Duration::from_secs(300);
-
 /// Peers that an invite lists in addition to this gateway, and addresses of each.
 const INVITE_PEERS: usize = 3;
 const ADDRESSES: usize = 4;
 
 impl Membership {
-    /// Joins the private topics of the last run. A topic with a missing secret is not joined, and logged as
-    /// an error. If a secret cannot be read, this is tried again later. The events of both stay private.
-    ///
-    /// # Errors
-    /// If the topics cannot be read from the database.
-    pub(crate) async fn start_private(&self) -> Result<(), StoreError> {
-        for kept in self.store.private().await? {
-            let name = kept.name.clone();
-            // Do this first, so that others never see events of the topic.
-            self.private.insert(&name);
-            self.joined.remove(&name);
-            if kept.is_left {
-                if persistence::is_secret_left_behind(&kept, &*self.secrets).await {
-                    tracing::warn!(
-                        topic = %name,
-                        "a private topic was left, but its secret is still in the secret store; \
-                         `nostr-gateway topic leave` removes it"
-                    );
-                }
-                continue;
-            }
-            if let Err(reason) = self.restore_private(kept).await {
-                tracing::error!(topic = %name, reason, "cannot rejoin a private topic");
-            }
-        }
-        Ok(())
-    }
-
-    /// Joins a private topic of the last run, or shows it as failed.
-    async fn restore_private(&self, kept: SavedPrivateTopic) -> Result<(), String> {
-        let (me, now) = (self.me(), unix_now());
-        let (name, joined_at) = (kept.name.clone(), kept.joined_at);
-        let (secrets, store) = (self.secrets.clone(), self.store.clone());
-        match persistence::restore(me, kept, secrets, store, now).await {
-            Ok((epochs, keep)) => {
-                self.enter_private(self.new_private_topic(epochs, keep)).await;
-                Ok(())
-            }
-            Err(RestoreFailure { reason, may_pass }) => {
-                self.failed.set_retryable(&name, may_pass);
-                self.failed.insert(name, true, JoinSource::Command, joined_at, reason.clone());
-                Err(reason)
-            }
-        }
-    }
-
-    /// Retries the private topics whose secret could not be read for a temporary reason. Ends at shutdown, or
-    /// when none of them is left.
-    pub(crate) async fn restore_later(self: Arc<Self>, token: CancellationToken) {
-        let mut pause = MIN_BACKOFF;
-        while !self.failed.retryable().is_empty()
-            && token.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
-        {
-            for name in self.failed.retryable() {
-                let own = self.clone();
-                // Run this to completion, even if the gateway stops meanwhile.
-                let _ = self.run_to_completion(async move { own.retry_restore(&name).await }).await;
-            }
-            pause = (pause * 2).min(MAX_BACKOFF);
-        }
-    }
-
-    /// The caller holds the lock.
-    async fn retry_restore(&self, name: &TopicName) -> Result<(), TopicError> {
-        // The topic may have been left or rejoined meanwhile.
-        if self.launcher.tasks.token().is_cancelled() || !self.failed.retryable().contains(name) {
-            return Ok(());
-        }
-        let kept = self.store.private().await?.into_iter().find(|kept| kept.name == *name);
-        let Some(kept) = kept.filter(|kept| !kept.is_left) else { return Ok(()) };
-        match self.restore_private(kept).await {
-            Ok(()) => tracing::info!(topic = %name, "rejoined a private topic"),
-            Err(reason) => {
-                tracing::debug!(topic = %name, reason, "cannot rejoin a private topic yet");
-            }
-        }
-        Ok(())
-    }
-
     /// Creates a private topic, with this gateway as its admin and only member.
     ///
     /// # Errors
@@ -402,7 +314,7 @@ impl Membership {
         Ok(())
     }
 
-    fn me(&self) -> MemberId {
+    pub(super) fn me(&self) -> MemberId {
         self.private_registry.me()
     }
 
@@ -411,7 +323,11 @@ impl Membership {
         TopicPersistence::new(self.secrets.clone(), self.store.clone(), topic, unix_now(), peers)
     }
 
-    fn new_private_topic(&self, epochs: Epochs, keep: TopicPersistence) -> Arc<PrivateTopic> {
+    pub(super) fn new_private_topic(
+        &self,
+        epochs: Epochs,
+        keep: TopicPersistence,
+    ) -> Arc<PrivateTopic> {
         let uses_setting = self.launcher.is_roster_age_set || keep.details().has_long_validity;
         let max_age =
             if uses_setting { self.launcher.max_roster_age_s } else { EARLIER_ROSTER_AGE_S };
@@ -455,7 +371,7 @@ impl Membership {
         Ok(())
     }
 
-    async fn enter_private(&self, private_topic: Arc<PrivateTopic>) {
+    pub(super) async fn enter_private(&self, private_topic: Arc<PrivateTopic>) {
         let name = private_topic.name().clone();
         self.private.set_joined(&name, true);
         private_topic.report_progress();

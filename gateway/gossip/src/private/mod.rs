@@ -2,7 +2,8 @@
 //!
 //! - [`PrivateTopic`] (`state.rs`) is the state of one topic. A change is saved (`persistence.rs`) before
 //!   anything that follows from it happens.
-//! - `lifecycle.rs` has the operator's commands: create, join, invite, rotate, leave.
+//! - `lifecycle.rs` has the operator's commands: create, join, invite, rotate, leave. `startup.rs` joins the
+//!   saved topics again.
 //! - `handshake.rs` is the handshake at the beginning of every direct stream.
 //! - `actor.rs` runs one topic: the swarms of its epochs, and handshakes with members (queued by
 //!   `handshake_queue.rs`).
@@ -29,9 +30,11 @@ mod persistence;
 mod readers;
 mod recovery;
 mod refusals;
+mod registry;
 mod removals;
 mod restore;
 mod rotation;
+mod startup;
 mod state;
 
 pub use actor::PrivateTopicActor;
@@ -42,6 +45,7 @@ pub use handshake::{HandshakeError, initiate, respond};
 pub use invite_records::InviteRecords;
 pub use members::{MemberList, MemberStatus, OpenInvite, saved_members};
 pub use readers::Readers;
+pub use registry::PrivateTopicRegistry;
 pub use restore::{PreviousTopics, after_restore, identity_of, keep_left_topics};
 pub use rotation::run;
-pub use state::{PrivateStatus, PrivateTopic, PrivateTopicRegistry};
+pub use state::{PrivateStatus, PrivateTopic};

@@ -134,10 +134,10 @@ impl Child {
         stdin.flush().await.expect("the child reads its input");
     }
 
-    /// Writes text to standard input without adding a newline, and closes it.
-    pub async fn end_input(&mut self, text: &str) {
+    /// Writes to standard input without adding a newline, and closes it.
+    pub async fn end_input(&mut self, input: impl AsRef<[u8]>) {
         let mut stdin = self.stdin.take().expect("standard input is open");
-        stdin.write_all(text.as_bytes()).await.expect("the child reads its input");
+        stdin.write_all(input.as_ref()).await.expect("the child reads its input");
         stdin.shutdown().await.expect("the child reads its input");
     }
 

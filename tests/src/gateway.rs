@@ -433,6 +433,13 @@ impl Gateway {
         self.builder.command(arguments).await
     }
 
+    /// Like [`Self::command`], with these bytes on standard input.
+    pub async fn command_with_input(&self, arguments: &[&str], input: &[u8]) -> CommandResult {
+        let mut child = self.builder.spawn_command(arguments);
+        child.end_input(input).await;
+        self.builder.wait_for_exit(child).await
+    }
+
     /// Like [`Self::command`], but keeps what earlier commands have changed in the configuration file.
     pub async fn command_after_edit(&self, arguments: &[&str]) -> CommandResult {
         self.builder

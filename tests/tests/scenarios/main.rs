@@ -94,6 +94,7 @@ mod refusals;
 mod refusals_end;
 mod relay;
 mod relay_http;
+mod removals;
 mod retention;
 mod search;
 mod secrets;

@@ -6,7 +6,10 @@ use nostr_gateway_tests::{Gateway, RawClient, events, poll_until};
 use nostr_sdk::{Keys, ToBech32};
 use serde_json::{Value, json};
 
-use crate::private_topics::{becomes, builder, held, home, invite, joined, notes, publish};
+use crate::{
+    private_topics::{becomes, builder, held, home, invite, joined, notes, publish},
+    removals::support::unconfirmed,
+};
 
 pub const SOON: Duration = Duration::from_secs(60);
 
@@ -121,6 +124,6 @@ async fn a_guest_gets_one_topic_until_that_is_undone() {
     // A new machine cannot know that the guest was revoked.
     let new = builder("new", None);
     let restored = new.command(&["restore", &backup]).await;
-    assert!(restored.stderr.contains(&npub), "{restored:?}");
-    assert!(!run(&new.start().await, "topic members den").await.contains("guest:"));
+    assert!(restored.stdout.contains(&npub), "{restored:?}");
+    assert_eq!(unconfirmed(&new.start().await).await, [format!("guest {npub}")]);
 }

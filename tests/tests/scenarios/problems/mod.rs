@@ -8,7 +8,7 @@ mod plugins;
 mod quiet;
 mod storage;
 mod streams;
-mod support;
+pub mod support;
 mod topics;
 mod waiting;
 
@@ -48,6 +48,9 @@ table! {
     topics::a_topic_without_its_secret_is_left => TopicFailed;
     #[ignore = "needs faketime"]
     topics::a_moved_topic_and_its_answers_are_confirmed => TopicPaused, AnswersWaiting;
+    topics::a_guest_is_confirmed_on_a_new_machine => AccessUnconfirmed;
+    topics::an_answer_gets_its_target_or_is_shared => TargetMissing, TargetMissing;
+    topics::a_removed_gateway_leaves_the_topic => TopicNotAccepted;
 
     owners::a_restored_outbox_gets_its_owner_back => OutboxWithoutOwner;
     owners::an_outbox_gets_a_list_and_a_usable_relay => OutboxWithoutRelay, OutboxWithoutRelay;

@@ -21,13 +21,15 @@ use crate::common::{
     sharing::{builder, npub},
 };
 
-/// The configuration still has the outbox, but the backup is older than the owner.
+/// The configuration still has the outbox, but the backup is that of another gateway, which had no owner.
 pub async fn a_restored_outbox_gets_its_owner_back() -> [Ended; 1] {
     let (own, owner) = (relay().await, Keys::generate());
     own.store(&relay_list(&owner, &[&own]));
     own.store(&follows(&owner, 0, now() - 60));
     let mut gateway = builder("A").start().await;
-    let file = backup(&gateway, "").await;
+    let mut other = builder("other").start().await;
+    let file = backup(&other, "--with-key").await;
+    other.interrupt().await;
     let (key, url) = (npub(&owner), own.url());
     run(&gateway, &format!("timeline on {key} --relay {url} --outbox --allow-private-relays"))
         .await;

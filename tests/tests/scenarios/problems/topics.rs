@@ -2,16 +2,23 @@
 
 use std::fs;
 
-use nostr_gateway::pipeline::problems::ProblemCode;
+use nostr_gateway::pipeline::problems::{ProblemCode, Severity};
 use nostr_gateway_tests::{Gateway, GatewayBuilder, REPLY_TIMEOUT, events};
 use nostr_sdk::{Event, Keys};
+use serde_json::json;
 
 use super::support::{
-    Clock, DAY_S, Ended, arrives, backup, listed, publish, relay, relay_list, run, with_outbox,
+    Clock, DAY_S, Ended, arrives, backup, codes, listed, publish, relay, relay_list, run,
+    with_outbox,
 };
 use crate::{
-    GATEWAY, common::sharing::builder, private_people::friend, private_topics::home,
-    sharing::neighbor_of, sync_differences::with_clock,
+    GATEWAY,
+    common::sharing::{builder, npub},
+    private_people::friend,
+    private_topics::{self, becomes, home},
+    removals::support::{admin, answer_to, move_to_new_machine, phone_reads, post},
+    sharing::{neighbor_of, wait_until_located},
+    sync_differences::with_clock,
 };
 
 pub async fn a_second_gateway_gets_its_own_identity() -> [Ended; 1] {
@@ -72,6 +79,8 @@ pub async fn a_moved_topic_and_its_answers_are_confirmed() -> [Ended; 2] {
     let mut paused = listed(&gateway, ProblemCode::TopicPaused, "den", "paused").await;
     assert!(run(&gateway, "topic members den").await.contains("gone"));
     paused.run_command(&gateway).await;
+    // The owner's phone waits for a confirmation of its own.
+    run(&gateway, "access confirm").await;
     let paused = paused.ends(&gateway).await;
 
     let (list, reply) = (relay_list(&owner, &[&own]), reply_to_unknown(&owner));
@@ -87,4 +96,63 @@ pub async fn a_moved_topic_and_its_answers_are_confirmed() -> [Ended; 2] {
     answers.run_command(&gateway).await;
     arrives(&own, &reply).await;
     [paused, answers.ends(&gateway).await]
+}
+
+pub async fn a_guest_is_confirmed_on_a_new_machine() -> [Ended; 1] {
+    let mut gateway = admin().await;
+    let guest = Keys::generate();
+    gateway.add_owner(&Keys::generate()).await;
+    let secret = post(&gateway, "secret").await;
+    run(&gateway, &format!("topic allow den {}", npub(&guest))).await;
+    let file = backup(&gateway, "").await;
+    move_to_new_machine(&mut gateway, &file).await;
+    let gateway = gateway.restart().await;
+    run(&gateway, "topic confirm den").await;
+
+    let mut unconfirmed = listed(&gateway, ProblemCode::AccessUnconfirmed, "", "").await;
+    assert_eq!(unconfirmed.problem.severity, Severity::Serious);
+    assert!(!json!(unconfirmed.problem).to_string().contains(&npub(&guest)));
+    assert!(unconfirmed.run_command(&gateway).await.contains(&npub(&guest)));
+    assert!(!phone_reads(&gateway, &guest, &secret).await);
+    run(&gateway, "access confirm").await;
+    assert!(phone_reads(&gateway, &guest, &secret).await);
+    [unconfirmed.ends(&gateway).await]
+}
+
+pub async fn an_answer_gets_its_target_or_is_shared() -> [Ended; 2] {
+    let gateway = admin().await;
+    let owner = Keys::generate();
+    gateway.add_owner(&owner).await;
+    let wait_for = async |target: &Event| {
+        let answer = answer_to(&owner, target);
+        publish(&gateway, &answer).await;
+        let mut missing = listed(&gateway, ProblemCode::TargetMissing, "", "").await;
+        assert_eq!(missing.problem.severity, Severity::Warning);
+        assert!(!json!(missing.problem).to_string().contains(&answer.id.to_hex()));
+        assert!(missing.run_command(&gateway).await.contains(&answer.id.to_hex()));
+        (answer, missing)
+    };
+    let [late, lost] = ["late", "lost"].map(|text| events::note(&Keys::generate(), text));
+
+    let (answer, first) = wait_for(&late).await;
+    private_topics::publish(&gateway, std::slice::from_ref(&late)).await;
+    becomes(&gateway, &[late, answer]).await;
+    let first = first.ends(&gateway).await;
+
+    let (answer, second) = wait_for(&lost).await;
+    run(&gateway, &format!("share {}", answer.id)).await;
+    wait_until_located(&gateway, &answer, "/topics/0/name", "town").await;
+    [first, second.ends(&gateway).await]
+}
+
+pub async fn a_removed_gateway_leaves_the_topic() -> [Ended; 1] {
+    let admin = home(None).await;
+    let removed = friend(&admin, "removed").await;
+    run(&admin, &format!("topic remove den {}", removed.endpoint)).await;
+
+    let mut refused = listed(&removed, ProblemCode::TopicNotAccepted, "den", "").await;
+    assert!(refused.run_command(&removed).await.contains("accept"));
+    assert_eq!(codes(&admin).await, []);
+    run(&removed, "topic leave den").await;
+    [refused.ends(&removed).await]
 }

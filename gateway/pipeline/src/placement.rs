@@ -327,11 +327,17 @@ impl Placing<'_> {
                     way.topics == topics && routing.private.way_out(topic) == WayOut::Replicas;
                 (Some(topic.clone()), (!is_usual).then(|| Remark::Answer(topic.clone())))
             }
-            // Any remark would tell a stranger that it has named a private event.
+            // A stranger gets the remark for an unknown event, so that it cannot tell a private one.
             _ => {
                 let knows_all = self.client().is_none_or(Viewer::is_trusted)
                     || targets.clone().all(|target| target.topics.iter().any(may_use));
-                (None, knows_all.then_some(Remark::NotShared))
+                if knows_all {
+                    (None, Some(Remark::NotShared))
+                } else if self.has_private_hint() {
+                    (None, Some(Remark::Awaits(Awaited::Target)))
+                } else {
+                    (None, None)
+                }
             }
         })
     }

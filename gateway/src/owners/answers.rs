@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use nostr_gateway_sys::tasks;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::OwnerService;
 use crate::{
@@ -18,8 +18,8 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A pause is this many times as long as the check before it, so that many answers cannot keep a core busy.
-const PAUSE_FACTOR: u32 = 20;
+/// Added to the interval for each answer, so that many answers cannot keep a core busy.
+const INTERVAL_PER_ANSWER: Duration = Duration::from_millis(2);
 
 impl OwnerService {
     /// Runs until the gateway stops.
@@ -28,11 +28,10 @@ impl OwnerService {
         let rounds = async {
             loop {
                 log.mark_unchanged();
-                let started_at = Instant::now();
                 // The store logs why it fails.
-                let has_waiting = self.check_answers().await.unwrap_or(true);
-                sleep(CHECK_INTERVAL.max(started_at.elapsed() * PAUSE_FACTOR)).await;
-                if !has_waiting && log.changed().await.is_err() {
+                let answers = self.check_answers().await.unwrap_or(1);
+                sleep(CHECK_INTERVAL + INTERVAL_PER_ANSWER * answers).await;
+                if answers == 0 && log.changed().await.is_err() {
                     break;
                 }
             }
@@ -40,8 +39,8 @@ impl OwnerService {
         self.setup.tasks.token().run_until_cancelled(rounds).await;
     }
 
-    /// Makes the answers due whose waits have ended. Returns whether there were any answers.
-    async fn check_answers(&self) -> Result<bool, StoreError> {
+    /// Makes the answers due whose waits have ended. Returns the number of those that it has checked.
+    async fn check_answers(&self) -> Result<u32, StoreError> {
         let answers = self.setup.store.waiting_answers(None).await?;
         let mut changes = Vec::new();
         for answer in &answers {
@@ -54,7 +53,7 @@ impl OwnerService {
             self.setup.store.set_awaited(changes).await?;
             self.clients_changed.notify_one();
         }
-        Ok(!answers.is_empty())
+        Ok(u32::try_from(answers.len()).unwrap_or(u32::MAX))
     }
 
     async fn still_awaited(&self, answer: &DeferredEvent) -> Result<Option<Awaited>, StoreError> {

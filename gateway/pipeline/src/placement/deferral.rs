@@ -99,12 +99,15 @@ impl Placing<'_> {
             | Target::Successor(_)
             | Target::Released(_) => false,
         };
-        let may_be_private = related.answers_waiting
-            || related.hinted_topics.iter().any(|topic| !routing.joined.contains(topic));
         follows_answered
-            && may_be_private
+            && (related.answers_waiting || self.has_private_hint())
             && matches!(wanted.audience, Audience::Public | Audience::Local(LocalReason::Held))
             && !routing.private.is_empty()
             && self.may_follow_answered()
+    }
+
+    /// Whether a relay hint names a topic that is not public here.
+    pub(super) fn has_private_hint(&self) -> bool {
+        self.related.hinted_topics.iter().any(|topic| !self.routing.joined.contains(topic))
     }
 }

@@ -118,7 +118,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 					"They keep what they have, and get nothing new from members that have heard of this.",
 					"Remove",
 					() => run("remove", { member: member.id }),
-					endingInvites(open_invites),
+					[endingInvites(open_invites)],
 				);
 			return h(
 				"div",

@@ -37,6 +37,7 @@ await checker(ada)("members and guests", async () => {
     await dialog.getByRole("img", { name: /^QR code of ws:.*\/topic\/family$/ }).waitFor();
     await press(dialog, "Close");
     await cy.getByRole("group", { name: "Bob" }).waitFor();
+    await bob.getByRole("group", { name: "Admin" }).getByText("Guest:").waitFor();
     await ada.getByRole("group", { name: "Bob" }).getByText("has the current secret").waitFor();
     await Promise.all([ada, bob, cy].map(assertPlain));
 

@@ -24,7 +24,7 @@ use crate::{
     private_people::{SOON, run},
     private_topics::{self, becomes},
     problems::support::{DAY_S, arrives, publish, relay, relay_list, with_outbox},
-    sharing::{in_topic, locate, wait_until_located},
+    sharing::{in_topic, locate, sorted_ids, wait_until_located},
     sync_differences::with_clock,
 };
 
@@ -214,7 +214,9 @@ async fn the_target_or_share_ends_the_wait() {
     for event in &private {
         gets(&gateway, event).await;
     }
-    assert_eq!(in_topic(&gateway, "den").await, events::ids(&private));
+    // The author's public relay list follows her notes into the topic.
+    let mut den = RawClient::connect(&gateway.topic_url("den")).await;
+    assert_eq!(sorted_ids(&mut den, json!({"kinds": [1]})).await, events::ids(&private));
 
     RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&targets[1]).await;
     run(&gateway, &format!("share {}", shared.id)).await;
@@ -223,7 +225,8 @@ async fn the_target_or_share_ends_the_wait() {
         arrives(&writer.relay, answer).await;
     }
     run(&gateway, &format!("share {} --topic cats", for_cats.id)).await;
-    assert_eq!(in_topic(&gateway, "cats").await, events::ids([&for_cats]));
+    let mut cats = RawClient::connect(&gateway.topic_url("cats")).await;
+    assert_eq!(sorted_ids(&mut cats, json!({"kinds": [1]})).await, events::ids([&for_cats]));
     // Only a waiting answer has a place to go by itself.
     let refused = gateway.command(&["share", &targets[0].id.to_hex()]).await;
     assert!(refused.code != Some(0) && refused.stderr.contains("--topic"), "{refused:?}");

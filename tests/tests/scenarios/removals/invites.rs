@@ -84,7 +84,7 @@ async fn assert_says_not_accepted(gateway: &Gateway, expected: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newcomer_whose_invite_has_ended_is_told_until_a_member_accepts_it() {
+async fn a_newcomer_whose_invite_has_ended_is_told_also_beside_a_removed_neighbor() {
     let mut admin = admin().await;
     let [mut bob, mut eve] = members(&admin, ["bob", "eve"]).await;
     let invite = run(&admin, "topic invite den --for Carol").await;
@@ -120,6 +120,8 @@ async fn a_newcomer_whose_invite_has_ended_is_told_until_a_member_accepts_it() {
     // Eve has the same old roster.
     let eve = eve.restart().await;
     meets(&carol, &eve).await;
-    members_until(&carol, "it is accepted", |list| list["not_accepted"].is_null()).await;
+    let names_admin = |list: &Value| list["not_accepted"].to_string().contains("the admin's");
+    members_until(&carol, "the admin's refusal is named", names_admin).await;
+    run(&carol, "topic leave den").await;
     assert!(!codes(&carol).await.contains(&ProblemCode::TopicNotAccepted));
 }

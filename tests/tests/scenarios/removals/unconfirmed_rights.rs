@@ -1,12 +1,14 @@
 //! Tests that rights to read private topics wait for a confirmation on a new machine.
 
+use std::fs;
+
 use nostr_gateway::pipeline::problems::ProblemCode;
 use nostr_gateway_tests::{Gateway, RawClient, events};
 use nostr_sdk::{Event, Keys};
 
 use super::support::{
-    admin_on, json_of, lose_data, machine, move_to_new_machine, phone_reads, post, reader_reads,
-    readers_table, restore_in_place, rights, site_reads, sorted, unconfirmed,
+    admin_on, is_paused, json_of, lose_data, machine, move_to_new_machine, phone_reads, post,
+    reader_reads, readers_table, restore_in_place, rights, site_reads, sorted, unconfirmed,
 };
 use crate::{
     common::sharing::npub,
@@ -122,6 +124,31 @@ async fn an_empty_data_directory_and_that_of_another_gateway_have_removed_no_one
     assert_eq!(unconfirmed(&gateway).await, household.lines());
     run(&gateway, "access confirm").await;
     assert_eq!(household.read(&gateway.restart().await).await, [true; 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_old_data_on_an_earlier_machine_undoes_no_removal() {
+    let (mut gateway, household) = Household::start().await;
+    let earlier_machine = gateway.config_file().with_file_name("earlier");
+    gateway.interrupt().await;
+    fs::rename(gateway.data_dir(), &earlier_machine).unwrap();
+    restore_in_place(&mut gateway, &household.file).await;
+    let mut gateway = gateway.restart().await;
+    run(&gateway, "access confirm").await;
+    run(&gateway, "topic confirm den").await;
+    run(&gateway, &format!("owner remove {}", npub(&household.owner))).await;
+    run(&gateway, &format!("topic disallow den {SITE}")).await;
+    fs::remove_file(&household.file).unwrap();
+    let file = backup(&gateway, "--with-key").await;
+
+    gateway.interrupt().await;
+    fs::remove_dir_all(gateway.data_dir()).unwrap();
+    fs::rename(&earlier_machine, gateway.data_dir()).unwrap();
+    restore_in_place(&mut gateway, &file).await;
+    let gateway = gateway.restart().await;
+    assert!(is_paused(&gateway).await, "a member may have been removed after the backup");
+    run(&gateway, "access confirm").await;
+    assert_eq!(household.read(&gateway).await, [true, false, true, false]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

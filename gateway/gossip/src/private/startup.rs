@@ -46,10 +46,16 @@ impl Membership {
 
     /// Joins a private topic of the last run, or shows it as failed.
     async fn restore_private(&self, kept: SavedPrivateTopic) -> Result<(), String> {
-        let (me, now) = (self.me(), unix_now());
-        let (name, joined_at) = (kept.name.clone(), kept.joined_at);
-        let (secrets, store) = (self.secrets.clone(), self.store.clone());
-        match persistence::restore(me, kept, secrets, store, now).await {
+        let name = kept.name.clone();
+        let joined_at = kept.joined_at;
+        let restoring = persistence::restore(
+            self.me(),
+            kept,
+            self.secrets.clone(),
+            self.store.clone(),
+            unix_now(),
+        );
+        match restoring.await {
             Ok((epochs, keep)) => {
                 self.enter_private(self.new_private_topic(epochs, keep)).await;
                 Ok(())
@@ -71,7 +77,7 @@ impl Membership {
         {
             for name in self.failed.retryable() {
                 let own = self.clone();
-                // Run this to completion, even if the gateway stops meanwhile.
+                // Run this to completion, even if the gateway stops.
                 let _ = self.run_to_completion(async move { own.retry_restore(&name).await }).await;
             }
             pause = (pause * 2).min(MAX_BACKOFF);
@@ -80,7 +86,7 @@ impl Membership {
 
     /// The caller holds the lock.
     async fn retry_restore(&self, name: &TopicName) -> Result<(), TopicError> {
-        // The topic may have been left or rejoined meanwhile.
+        // The topic may have been left or rejoined since the failure.
         if self.launcher.tasks.token().is_cancelled() || !self.failed.retryable().contains(name) {
             return Ok(());
         }

@@ -44,9 +44,8 @@ pub(super) async fn withdraw(
         select.fetch_all(&tables.readers).await.map_err(read_failed)?;
     let mut ended = Vec::new();
     for (peer, id, received_at) in rows {
-        let (Ok(peer), Ok(id)) = (peer.try_into().map(PeerId), id.try_into().map(EventId)) else {
-            continue;
-        };
+        let Ok(peer) = peer.try_into().map(PeerId) else { continue };
+        let Ok(id) = id.try_into().map(EventId) else { continue };
         let received_at = received_at.cast_unsigned();
         match removed.iter().find(|(other, _)| *other == peer) {
             Some((_, since)) => ended.push((peer, id, received_at, received_at >= *since)),

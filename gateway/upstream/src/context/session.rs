@@ -35,11 +35,12 @@ const MAX_SUBSCRIPTIONS: usize = 5;
 const BYTES_PER_VALUE: usize = 138;
 /// A new session drops notes that are no longer live, and finds what the subscriptions have missed.
 const SESSION_TTL: Duration = Duration::from_secs(6 * 3_600);
-/// Time until events are requested again that could not be stored, and until a second connection is tried again.
+/// Time until a second connection is tried again, and the longest backoff.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// Time between two checks whether the rules that refused context have changed.
 const RULES_INTERVAL: Duration = Duration::from_secs(10);
-/// Time until requests are repeated that had no whole answer. It doubles with each session that fails.
+/// Time until requests are repeated that had no whole answer, or whose events could not be stored. It doubles with
+/// each session that fails.
 const MIN_BACKOFF: Duration = Duration::from_secs(2);
 /// The longest such time if the relay has refused them by a rule.
 const MAX_FORBIDDEN_BACKOFF: Duration = Duration::from_secs(3_600);
@@ -128,11 +129,12 @@ impl<'r> Session<'r> {
     pub fn fail(&self, failure: Failure) {
         let failures = if self.has_succeeded() { 0 } else { self.earlier_failures };
         let delay = match &failure {
-            Failure::NotStored => RETRY_INTERVAL,
             Failure::Unanswered(cause) if cause.is_forbidden() => {
                 doubled(MIN_BACKOFF, failures, MAX_FORBIDDEN_BACKOFF)
             }
-            Failure::Unanswered(_) => doubled(MIN_BACKOFF, failures, RETRY_INTERVAL),
+            Failure::Unanswered(_) | Failure::NotStored => {
+                doubled(MIN_BACKOFF, failures, RETRY_INTERVAL)
+            }
         };
         let mut first = self.failure.lock();
         if first.is_none() {

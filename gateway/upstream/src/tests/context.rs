@@ -1,11 +1,18 @@
 //! Tests streams with `context`: what they bring and send, their limits, and what they reveal.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use nostr_gateway_protocol::context::MAX_ANSWERS;
+use nostr_gateway_pipeline::{Context, Decision, Direction, Policy, PolicyWorker, Withheld};
+use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent, context::MAX_ANSWERS};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{Gateway, Relay, events, gateway::PRIVATE_TOPIC, scripted::Script, stream};
 
@@ -235,4 +242,51 @@ async fn answers_during_a_refused_subscription_are_fetched() {
     missed.iter().for_each(|event| relay.store(event));
     relay.close_subscriptions("rate-limited: slow down");
     gateway.has_exactly("town", &[thread.wanted(), missed].concat()).await;
+}
+
+/// Fails on profiles while the flag is set.
+#[derive(Clone)]
+struct FailingPlugin(Arc<AtomicBool>);
+
+impl Policy for FailingPlugin {
+    fn worker(&self) -> Box<dyn PolicyWorker> {
+        Box::new(self.clone())
+    }
+}
+
+impl PolicyWorker for FailingPlugin {
+    fn evaluate(&mut self, event: &VerifiedEvent, _: &Context<'_>) -> Decision {
+        if event.kind == 0 && self.0.load(Ordering::SeqCst) {
+            return Decision::Reject(Reason::error("the plugin failed"));
+        }
+        Decision::Accept
+    }
+
+    fn has_plugins_for(&self, _: Direction<'_>) -> bool {
+        true
+    }
+
+    fn check_outbound(
+        &mut self,
+        _: &VerifiedEvent,
+        context: &Context<'_>,
+    ) -> Result<Vec<TopicName>, Withheld> {
+        Ok(context.topics.to_vec())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn context_arrives_soon_after_a_short_failure_of_a_plugin() {
+    let is_failing = Arc::new(AtomicBool::new(true));
+    let gateway = Gateway::with_policy(FailingPlugin(is_failing.clone())).await;
+    let thread = Thread::new(5_000);
+    let relay = Relay::new(Script::default(), &thread.wanted());
+    gateway.apply(&[bridge(&relay, json!({}))]).await;
+    gateway.wait_for_relay("s", |relay| relay["context"]["problem"].is_string()).await;
+
+    is_failing.store(false, Ordering::SeqCst);
+    let recovered_at = Instant::now();
+    complete(&gateway).await;
+    assert!(recovered_at.elapsed() < Duration::from_secs(30), "{:?}", recovered_at.elapsed());
+    gateway.has_exactly("town", &thread.wanted()).await;
 }

@@ -40,6 +40,15 @@ impl Gateway {
     }
 
     pub async fn with_limits(names: &[&str], limits: Limits) -> Self {
+        Self::new(names, limits, Arc::new(NoPlugins)).await
+    }
+
+    /// Starts a gateway in the topic `town`, with a policy for incoming events.
+    pub async fn with_policy(policy: impl Policy) -> Self {
+        Self::new(&["town"], Limits::from(&LimitsConfig::default()), Arc::new(policy)).await
+    }
+
+    async fn new(names: &[&str], limits: Limits, policy: Arc<dyn Policy>) -> Self {
         clock::follow_tokio();
         let data_dir = tempfile::tempdir().unwrap();
         let metrics = Arc::<Metrics>::default();
@@ -60,7 +69,7 @@ impl Gateway {
             routing: Arc::new(Routing::new(Routes::default(), joined.clone(), private.clone())),
             own_urls: Default::default(),
             writer: store.clone(),
-            policy: Arc::new(NoPlugins),
+            policy,
             metrics: metrics.clone(),
             refusals: Default::default(),
         })

@@ -191,6 +191,27 @@ pub(super) fn forget_stored(
     Ok(())
 }
 
+/// Deletes the records of a version that was replaced in private topics, and is stored after all, because it has
+/// arrived with a wider audience. It is then fetched for these topics, too.
+pub(super) fn forget_replaced(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    event: &Event,
+) -> rusqlite::Result<()> {
+    let mut delete = connection.prepare_cached(
+        "DELETE FROM gone INDEXED BY gone_by_id \
+         WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause & 15 = ?3 RETURNING topic",
+    )?;
+    let values = (&event.id.0[..8], event.id.0, number(DiscardReason::Replaced));
+    for topic in delete.query_map(values, |row| row.get(0))? {
+        let topic = topic?;
+        changed.topic(topic);
+        changed.release_topic(topic, event.created_at);
+        changed.has_revoked.set(true);
+    }
+    Ok(())
+}
+
 /// Records an event that the operator deletes, for all topics and for events without one.
 pub(super) fn add_removed(connection: &Connection, event: &Event) -> rusqlite::Result<()> {
     add_outside_topics(connection, ALL_TOPICS, event, DiscardReason::Removed)

@@ -42,6 +42,23 @@ async fn a_private_version_and_its_deletion_leave_the_public_one() {
 }
 
 #[tokio::test]
+async fn a_version_that_was_replaced_in_private_is_fetched_again_once_it_is_public() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_with_private(&dir, family()).await;
+    let reconciled = async || {
+        let always = Span { from: 0, until: u64::MAX };
+        let found = store.topic_ids(topic("family"), TopicPart::Profiles, always, 9).await.unwrap();
+        Vec::from_iter(found.ids.into_iter().map(|(at, _)| at))
+    };
+    write_as(&store, &profile(20), &["family"], true).await;
+    assert_eq!(write_as(&store, &profile(10), &["family"], true).await, WriteOutcome::Superseded);
+    assert_eq!(reconciled().await, [10, 20]);
+    write(&store, &profile(10), &["town"]).await;
+    assert_eq!(reconciled().await, [20]);
+    store.close().await;
+}
+
+#[tokio::test]
 async fn a_successor_is_found_only_for_topics_that_lack_it_and_may_have_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_with_private(&dir, family()).await;

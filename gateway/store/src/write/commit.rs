@@ -239,6 +239,7 @@ impl Writer<'_> {
         let row = self.next_position();
         if stored.iter().any(|version| version.is_newer) {
             versions::mark_older(connection, row)?;
+            discarded::forget_replaced(connection, &self.changed, event)?;
         }
         // The author may have been followed since the pipeline looked.
         let class = || self.memory.budgets.class_of(&event.pubkey);

@@ -8,7 +8,7 @@
 use nostr_gateway_protocol::{Event, PublicKey, TopicName, kinds};
 use sha2::{Digest, Sha256};
 
-use crate::hiding::Hidden;
+use crate::{Seq, hiding::Hidden};
 
 /// Who an event is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,6 +215,13 @@ pub enum Previous {
     Local,
     /// The same audience: it has only entered one more topic.
     Same,
+    /// The same audience, but the event was hidden, and is shown again.
+    Hidden {
+        /// The position of its first log entry.
+        first: Seq,
+        /// Those of its topics that do not hide it now.
+        shown_in: Vec<TopicName>,
+    },
 }
 
 impl Reach {

@@ -227,7 +227,8 @@ pub trait EventWriter: Send + Sync + 'static {
     fn record_discarded(&self, event: &VerifiedEvent, discard: Discard);
 }
 
-/// An entry of the event log: an event was stored, or a stored event was added to a topic or became public.
+/// An entry of the event log: an event was stored, or a stored event was added to a topic, became public or was
+/// shown again.
 #[derive(Debug, Clone)]
 pub struct LogEntry {
     pub seq: Seq,

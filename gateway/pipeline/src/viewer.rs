@@ -299,7 +299,7 @@ impl Viewer {
                 let earlier = Placement::private(before.clone());
                 !self.may_read_placed(event, &Placement { writer: reach.writer, ..earlier })
             }
-            (Scope::All, Previous::Local | Previous::Same) => false,
+            (Scope::All, Previous::Local | Previous::Same | Previous::Hidden { .. }) => false,
         };
         let is_shown = !reach.hidden.applies(*scope != Scope::All) || self.sees_hidden();
         is_new && is_shown && self.may_read_reached(event, reach, topics)

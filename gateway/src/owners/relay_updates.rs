@@ -63,7 +63,7 @@ impl OwnerService {
         let (store, LogEntry { event, reach, origin, .. }) = (&self.setup.store, entry);
         let is_version = event.identifier().is_some();
         let applies = (is_version || matches!(event.kind, kinds::DELETION | kinds::VANISH))
-            && reach.previous != Previous::Same
+            && !matches!(reach.previous, Previous::Same | Previous::Hidden { .. })
             && store.owners().contains(&event.pubkey)
             && reach.audience == Audience::Public
             && WayOut::Relay.bars(event, unix_now()).is_none();

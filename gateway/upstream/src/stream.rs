@@ -309,7 +309,7 @@ impl Stream {
             let seen = relay.clone();
             let up = RelayPublisherConfig {
                 context: config.context.then(|| DailyQuota::new(config, &url, setup.store.clone())),
-                choice: PublishSelection::new(config, url, setup.private.clone()),
+                choice: Arc::new(PublishSelection::new(config, url, setup.private.clone())),
                 history: config.history_up(),
                 started_at: self.started_at,
                 per_second: config.rates.up_events_per_s,

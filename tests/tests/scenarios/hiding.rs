@@ -135,7 +135,7 @@ async fn search_leaves_out_hidden_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_leave_out_hidden_events() {
+async fn streams_leave_out_hidden_events_until_they_are_shown_again() {
     let mut relay = ScriptedRelay::start(Script::default()).await;
     relay.stop();
     let table = stream("s", &relay.url(), "up", "");
@@ -166,10 +166,37 @@ async fn streams_leave_out_hidden_events() {
     arrival_of(&last).await;
     assert_eq!(relay.ids(), events::ids([&report, &first, &last]));
 
-    let shown = gateway.command(&["unhide", &live.id.to_hex()]).await.stdout;
-    let advice = shown.split_once("nostr-gateway ").expect(&shown).1.replace('\'', "");
-    gateway.command(&Vec::from_iter(advice.split_whitespace())).await.assert_success();
-    assert_eq!(relay.ids(), events::ids([&report, &first, &last, &live]));
+    gateway.command(&["unhide", &pending.id.to_hex()]).await.assert_success();
+    arrival_of(&pending).await;
+    assert_eq!(relay.ids(), events::ids([&report, &first, &last, &pending]));
+
+    // A plugin shows an event again when the report is deleted.
+    client.publish_accepted(&about(&moderator, 5, &report)).await;
+    arrival_of(&live).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_sends_what_was_shown_again_while_the_gateway_was_stopped() {
+    let relay = ScriptedRelay::start(Script::default()).await;
+    let table = stream("s", &relay.url(), "up", "");
+    let mut gateway = builder("A").table(&table).start().await;
+    let author = Keys::generate();
+    let [hidden, later] = ["hello", "goodbye"].map(|text| events::note(&author, text));
+    let has_arrived = async |event: &Event| relay.ids().contains(&event.id.to_hex()).then_some(());
+
+    gateway.command(&["upstream", "pause", "s"]).await.assert_success();
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+    client.publish_accepted(&hidden).await;
+    client.publish_accepted(&later).await;
+    gateway.command(&["hide", &hidden.id.to_hex()]).await.assert_success();
+    gateway.command(&["upstream", "resume", "s"]).await.assert_success();
+    poll_until("the later note at the relay", SOON, async || has_arrived(&later).await).await;
+    gateway.interrupt().await;
+    assert_eq!(relay.ids(), events::ids([&later]));
+
+    gateway.command(&["unhide", &hidden.id.to_hex()]).await.assert_success();
+    let _gateway = gateway.restart().await;
+    poll_until("the shown note at the relay", SOON, async || has_arrived(&hidden).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,8 +2,6 @@
 
 pub mod apply;
 
-use std::collections::BTreeSet;
-
 use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -53,9 +51,6 @@ pub struct Hide {
 pub struct Changed {
     id: EventId,
     already: bool,
-    /// For `unhide`: the relays of streams that may have skipped the event.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    skipped_relays: BTreeSet<String>,
 }
 
 async fn stored(gateway: &Context, id: &str) -> Result<(Event, Placement), CommandError> {
@@ -92,7 +87,7 @@ impl Command for Hide {
         let hide = hiding::Hide { topic: self.topic.clone(), plugin: None, reason, by: None };
         let store = gateway.store.clone();
         let is_new = tasks::blocking(move || store.hide_event(id, hide)).await??;
-        Ok(Changed { id, already: !is_new, skipped_relays: BTreeSet::new() })
+        Ok(Changed { id, already: !is_new })
     }
 
     fn audit(&self, reply: Option<&Changed>) -> Audited {
@@ -104,7 +99,7 @@ impl Command for Hide {
         Some(Role::Operator)
     }
 
-    fn text(&self, Changed { id, already, .. }: &Changed) -> String {
+    fn text(&self, Changed { id, already }: &Changed) -> String {
         if *already { format!("{id} was already hidden\n") } else { format!("hid {id}\n") }
     }
 }
@@ -125,16 +120,10 @@ impl Command for Unhide {
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
         let (id, store) = (event_id(&self.id)?, gateway.store.clone());
         let was_hidden = tasks::blocking(move || store.unhide_event(id)).await??;
-        let mut skipped_relays = BTreeSet::new();
-        match (stored(gateway, &self.id).await, gateway.running()) {
-            (Err(error), _) if !was_hidden => return Err(error),
-            (Ok((event, _)), Ok(running)) if was_hidden => {
-                let verdicts = running.streams.explain(&event).await?.into_iter();
-                skipped_relays.extend(verdicts.filter(|to| to.not_sent.is_none()).map(|to| to.url));
-            }
-            _ => {}
+        if !was_hidden {
+            stored(gateway, &self.id).await?;
         }
-        Ok(Changed { id, already: !was_hidden, skipped_relays })
+        Ok(Changed { id, already: !was_hidden })
     }
 
     fn audit(&self, reply: Option<&Changed>) -> Audited {
@@ -145,17 +134,8 @@ impl Command for Unhide {
         Some(Role::Operator)
     }
 
-    fn text(&self, Changed { id, already, skipped_relays }: &Changed) -> String {
-        let mut text =
-            format!("{id} {}\n", if *already { "was not hidden" } else { "is shown again" });
-        if !skipped_relays.is_empty() {
-            text += "streams do not send what was hidden at its turn; to send it now, run:\n";
-        }
-        for url in skipped_relays {
-            let (url, filter) = (url.replace('\'', "%27"), json!({ "ids": [id] }));
-            text += &format!("  nostr-gateway sync '{url}' --direction up --filter '{filter}'\n");
-        }
-        text
+    fn text(&self, Changed { id, already }: &Changed) -> String {
+        format!("{id} {}\n", if *already { "was not hidden" } else { "is shown again" })
     }
 }
 

@@ -333,7 +333,6 @@ declare namespace Reply {
 	type HidingChanged = {
 		already: boolean;
 		id: EventId;
-		skipped_relays?: Array<string>;
 	};
 	type Histories = {
 		lists: Array<ListHistory>;

@@ -6,7 +6,11 @@ use nostr_gateway_pipeline::{LookupBudget, Role};
 use nostr_gateway_protocol::{Event, EventId, Filter};
 use rusqlite::Connection;
 
-use crate::{memory::MemoryIndex, query, write::remove};
+use crate::{
+    memory::{MemoryIndex, topic_versions::ChangeTracker},
+    query,
+    write::remove,
+};
 
 /// Beyond these limits, the oldest decisions last only while their events are stored.
 const MAX_PER_AUTHOR: u32 = 1_000;
@@ -68,6 +72,7 @@ fn reposted(event: &Event) -> Option<EventId> {
 /// Applies the saved decisions about an event to its stored reposts.
 pub(super) fn update_reposts(
     connection: &Connection,
+    changed: &ChangeTracker,
     memory: &MemoryIndex,
     id: EventId,
 ) -> rusqlite::Result<()> {
@@ -83,8 +88,10 @@ pub(super) fn update_reposts(
         .inspect_err(|error| tracing::warn!(%error, "cannot find the reposts of an event"))
         .unwrap_or_default()
     {
-        connection.execute(
-            "DELETE FROM hidden WHERE event = ?1 AND plugin = '' AND reason = ?2",
+        super::end(
+            connection,
+            changed,
+            "event = ?1 AND plugin = '' AND reason = ?2",
             (row, REPOST),
         )?;
         restore(connection, memory, row, &remove::read_event(connection, row)?)?;

@@ -7,15 +7,20 @@ mod by_id;
 pub(crate) mod operator;
 mod plugins;
 
+use std::collections::BTreeSet;
+
 use nostr_gateway_pipeline::{
     LogEntry, Write, WriteOutcome,
     hiding::{Hidden, Hide},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use nostr_gateway_sys::clock::unix_now;
-use rusqlite::{Connection, params};
+use rusqlite::{Connection, Params, params};
 
-use crate::{event_rows, memory::MemoryIndex};
+use crate::{
+    event_rows,
+    memory::{MemoryIndex, topic_versions::ChangeTracker},
+};
 
 /// Whether any event is hidden.
 pub(crate) fn any(connection: &Connection) -> rusqlite::Result<bool> {
@@ -61,6 +66,41 @@ pub(crate) fn of_entry(
         topics.iter().all(is_listed)
     };
     Ok(Hidden { in_topic: topic.is_some_and(is_listed), in_all })
+}
+
+/// The topics of the event with this `created_at` and row that do not hide it.
+pub(crate) fn shown_in(
+    connection: &Connection,
+    position: (i64, i64),
+) -> rusqlite::Result<Vec<TopicName>> {
+    let mut topics = Vec::new();
+    for topic in event_rows::topics_of(connection, position)? {
+        if !is_hidden_in(connection, position.1, topic.as_str())? {
+            topics.push(topic);
+        }
+    }
+    Ok(topics)
+}
+
+/// The rows of the events that no other decision hides in the place of an ended one.
+pub(crate) fn shown_again(
+    connection: &Connection,
+    ended: Vec<(i64, String)>,
+) -> rusqlite::Result<BTreeSet<i64>> {
+    let mut rows = BTreeSet::new();
+    for (row, place) in ended {
+        if !is_hidden_in(connection, row, &place)? {
+            rows.insert(row);
+        }
+    }
+    Ok(rows)
+}
+
+/// Whether a decision hides the event in this place, or everywhere.
+fn is_hidden_in(connection: &Connection, row: i64, place: &str) -> rusqlite::Result<bool> {
+    connection
+        .prepare_cached("SELECT 1 FROM hidden WHERE event = ?1 AND place IN ('', ?2)")?
+        .exists((row, place))
 }
 
 /// Saves how plugins and the operator hide the event of a write, and marks its new log entries.
@@ -117,6 +157,22 @@ fn add(connection: &Connection, row: i64, hide: &Hide) -> rusqlite::Result<()> {
         )?
         .execute(params![row, place, plugin, hide.reason, by, now])
         .map(drop)
+}
+
+/// Deletes the decisions that meet an SQL condition, for events that stay. Returns their number.
+fn end(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    condition: &str,
+    values: impl Params,
+) -> rusqlite::Result<u64> {
+    let sql = format!("DELETE FROM hidden WHERE {condition} RETURNING event, place");
+    let mut count = 0;
+    for ended in connection.prepare_cached(&sql)?.query_map(values, |row| row.try_into())? {
+        changed.ended_hides.borrow_mut().push(ended?);
+        count += 1;
+    }
+    Ok(count)
 }
 
 /// The decisions about an event, with their Unix times.

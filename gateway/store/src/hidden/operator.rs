@@ -52,12 +52,12 @@ impl Store {
     pub fn hide_event(&self, id: EventId, hide: Hide) -> Result<bool, StoreError> {
         *self.memory.has_hidden_ids.lock() = Some(true);
         let memory = self.memory.clone();
-        let added = self.write_hidden(move |connection| {
+        let added = self.write_hidden(move |connection, changed| {
             let Some(row) = event_rows::row_of(connection, &id)? else { return Ok(0) };
             let before = super::decisions(connection, row)?;
             super::add(connection, row, &hide)?;
             super::by_id::save(connection, row, &remove::read_event(connection, row)?)?;
-            super::by_id::update_reposts(connection, &memory, id)?;
+            super::by_id::update_reposts(connection, changed, &memory, id)?;
             Ok(before.iter().all(|(old, _)| super::key(old) != super::key(&hide)).into())
         });
         Ok(added? > 0)
@@ -70,16 +70,16 @@ impl Store {
     /// When the database cannot be written.
     pub fn unhide_event(&self, id: EventId) -> Result<bool, StoreError> {
         let memory = self.memory.clone();
-        let removed = self.write_hidden(move |connection| {
+        let removed = self.write_hidden(move |connection, changed| {
             let saved = connection.execute("DELETE FROM hidden_ids WHERE id = ?1", [id.0])? as u64;
-            super::by_id::update_reposts(connection, &memory, id)?;
+            super::by_id::update_reposts(connection, changed, &memory, id)?;
             let Some(row) = event_rows::row_of(connection, &id)? else { return Ok(saved) };
             connection.execute(
                 "INSERT OR IGNORE INTO unhidden \
                  SELECT event FROM hidden WHERE event = ?1 AND plugin <> ''",
                 [row],
             )?;
-            Ok(connection.execute("DELETE FROM hidden WHERE event = ?1", [row])? as u64)
+            super::end(connection, changed, "event = ?1", [row])
         });
         Ok(removed? > 0)
     }

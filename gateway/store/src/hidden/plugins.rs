@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
     hiding::{HidingChange, HidingStore, Selection, StoredEvent},
 };
 use nostr_gateway_protocol::{Filter, PublicKey, VerifiedEvent};
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, OptionalExtension};
 
 use crate::{
     Store, event_rows, memory::topic_versions::ChangeTracker, query, read::reader_pool::TimeSlice,
@@ -72,14 +72,12 @@ impl HidingStore for Store {
     }
 
     fn change_hiding(&self, changes: Vec<HidingChange>) -> Result<(), StoreError> {
-        let changed = self.write_hidden(move |connection| {
-            let mut delete = connection.prepare_cached(
-                "DELETE FROM hidden WHERE event = ?1 AND place = ?2 AND plugin = ?3",
-            )?;
+        let result = self.write_hidden(move |connection, changed| {
             for HidingChange { row, old, new } in &changes {
                 for hide in old.iter().filter(|hide| !new.contains(hide)) {
                     let (place, plugin) = super::key(hide);
-                    delete.execute(params![row.cast_signed(), place, plugin])?;
+                    let condition = "event = ?1 AND place = ?2 AND plugin = ?3";
+                    super::end(connection, changed, condition, (row.cast_signed(), place, plugin))?;
                 }
                 for hide in new {
                     super::add(connection, row.cast_signed(), hide)?;
@@ -87,7 +85,7 @@ impl HidingStore for Store {
             }
             Ok(0)
         });
-        changed.map(drop)
+        result.map(drop)
     }
 
     fn hiding_plugins(&self) -> Result<Vec<String>, StoreError> {
@@ -101,23 +99,19 @@ impl HidingStore for Store {
 
     fn undo_hiding(&self, plugin: &str) -> Result<u64, StoreError> {
         let plugin = plugin.to_owned();
-        self.write_hidden(move |connection| {
-            let mut delete = connection.prepare_cached(
-                "DELETE FROM hidden WHERE plugin = ?1 \
-                 AND event IN (SELECT event FROM hidden WHERE plugin = ?1 LIMIT ?2)",
-            )?;
-            Ok(delete.execute(params![plugin, UNDO_CHUNK])? as u64)
+        self.write_hidden(move |connection, changed| {
+            let condition =
+                "plugin = ?1 AND event IN (SELECT event FROM hidden WHERE plugin = ?1 LIMIT ?2)";
+            super::end(connection, changed, condition, (&plugin, UNDO_CHUNK))
         })
     }
 
     fn show_authors(&self, authors: Vec<PublicKey>) -> Result<(), StoreError> {
-        let shown = self.write_hidden(move |connection| {
-            let mut delete = connection.prepare(
-                "DELETE FROM hidden WHERE event IN (SELECT row FROM authors \
-                 CROSS JOIN events INDEXED BY events_by_author USING (author) WHERE pubkey = ?1)",
-            )?;
+        let shown = self.write_hidden(move |connection, changed| {
+            let condition = "event IN (SELECT row FROM authors \
+                 CROSS JOIN events INDEXED BY events_by_author USING (author) WHERE pubkey = ?1)";
             for author in &authors {
-                delete.execute([author.0])?;
+                super::end(connection, changed, condition, [author.0])?;
                 connection.execute("DELETE FROM hidden_ids WHERE pubkey = ?1", [author.0])?;
             }
             Ok(0)
@@ -130,11 +124,11 @@ impl Store {
     /// Runs a change in the writer, and waits for its commit.
     pub(super) fn write_hidden(
         &self,
-        change: impl Fn(&Connection) -> rusqlite::Result<u64> + Send + 'static,
+        change: impl Fn(&Connection, &ChangeTracker) -> rusqlite::Result<u64> + Send + 'static,
     ) -> Result<u64, StoreError> {
         let change = move |connection: &Connection, changed: &ChangeTracker| {
             let rows_before = connection.total_changes();
-            let count = change(connection)?;
+            let count = change(connection, changed)?;
             if connection.total_changes() != rows_before {
                 changed.has_withdrawn.set(true);
             }

@@ -38,6 +38,8 @@ pub(crate) struct ChangeTracker {
     pub must_sync: Cell<bool>,
     /// Clients may show an event that they would no longer get, or lack one that is no longer hidden.
     pub has_withdrawn: Cell<bool>,
+    /// The rows and places of the decisions to hide that the current command has deleted.
+    pub ended_hides: RefCell<Vec<(i64, String)>>,
 }
 
 impl ChangeTracker {
@@ -103,6 +105,7 @@ impl ChangeTracker {
         self.authors_removed.take();
         self.must_sync.take();
         self.has_withdrawn.take();
+        self.ended_hides.take();
     }
 }
 

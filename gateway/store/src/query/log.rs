@@ -13,7 +13,7 @@ pub(super) const FIRSTS: &str = "SELECT row, row, topics.name, origins.name, aud
          JOIN origins USING (origin) LEFT JOIN topics USING (topic) \
          WHERE row > ?1 ORDER BY row";
 
-/// The topic is NULL in an entry that only widened the audience of the event.
+/// The topic is NULL in an entry that only widened the audience of the event, or showed it again.
 pub(super) const JOINS: &str = "SELECT seq, event, topics.name, origins.name, audience, json, writer, first.name FROM joins \
          JOIN events ON events.row = joins.event \
          JOIN origins ON origins.origin = joins.origin \
@@ -29,6 +29,8 @@ pub(crate) const TEXT: &str = "SELECT json FROM events WHERE row = ?1";
 
 /// Prefix of the saved origin in the log entry with which a local event becomes public.
 pub(crate) const RELEASED: &str = "released/";
+/// The same for the entry of an event that is no longer hidden.
+pub(crate) const SHOWN_AGAIN: &str = "shown/";
 
 /// Bytes of JSON after which a page of the log ends.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
@@ -89,11 +91,16 @@ fn log_entry(
     let (seq, value): (i64, i64) = (row.get(0)?, row.get(4)?);
     let saved_origin: Box<str> = row.get(3)?;
     let released = saved_origin.strip_prefix(RELEASED);
+    let shown_again = saved_origin.strip_prefix(SHOWN_AGAIN);
+    let position = (event.created_at.cast_signed(), row.get(1)?);
     let audience = audience::decode_at(value, event.kind, seq, topic.is_some());
     let mut reach =
         Reach { writer: row.get::<_, Option<i64>>(6)?.map(WriterId), ..Reach::first(audience) };
-    if seq == row.get::<_, i64>(1)? {
+    if seq == position.1 {
         reach.parties = deletion_targets::other_parties(connection, &event, audience)?;
+    } else if shown_again.is_some() {
+        let shown_in = hidden::shown_in(connection, position)?;
+        reach.previous = Previous::Hidden { first: position.1.cast_unsigned(), shown_in };
     } else if audience == Audience::Private || audience::became_public_at(value, seq) {
         reach.previous = Previous::Private(topics_before(connection, row, &event)?);
     } else if matches!(audience, Audience::Local(_)) {
@@ -101,9 +108,8 @@ fn log_entry(
     } else {
         reach.previous = if released.is_some() { Previous::Local } else { Previous::Same };
     }
-    let position = (event.created_at.cast_signed(), row.get(1)?);
     reach.hidden = hidden::of_entry(connection, position, topic.as_ref())?;
-    let origin = released.unwrap_or(&saved_origin).into();
+    let origin = released.or(shown_again).unwrap_or(&saved_origin).into();
     Ok(Some(LogEntry { seq: seq.cast_unsigned(), event, topic, reach, origin }))
 }
 

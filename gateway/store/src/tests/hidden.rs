@@ -1,6 +1,9 @@
 //! Tests of hidden events.
 
-use nostr_gateway_pipeline::hiding::{Hidden, Hide, HidingChange, HidingStore, Selection};
+use nostr_gateway_pipeline::{
+    Previous, PublishCursor, StreamRelay, UpstreamStore,
+    hiding::{Hidden, Hide, HidingChange, HidingStore, Selection},
+};
 
 use super::*;
 
@@ -88,5 +91,51 @@ async fn the_operators_decision_outlives_the_event_until_it_is_undone() {
     assert!(store.unhide_event(note.id).unwrap());
     write(&store, &note, &["a"]).await;
     assert_eq!(visible(&store).await, [1, 1, 0]);
+    store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_way_of_showing_an_event_again_logs_it_for_streams() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let note = Author::new(1).verified(1_000, 1, &[], "buy");
+    write(&store, &note, &["a", "b"]).await;
+    let new_entries = async |change: &dyn Fn()| {
+        let head = *store.head().borrow();
+        change();
+        let log = store.log_after(head, 9).await.unwrap();
+        assert_eq!(store.recent_log_after(head).unwrap().len(), log.len());
+        Vec::from_iter(log.into_iter().map(|entry| entry.reach.previous))
+    };
+    let shown_in = |names: &[&str]| {
+        [Previous::Hidden { first: 1, shown_in: names.iter().copied().map(topic).collect() }]
+    };
+    let replace = |old: Hide, new: Vec<Hide>| {
+        store.change_hiding(vec![HidingChange { row: 1, old: vec![old], new }]).unwrap();
+    };
+    let undo = || assert_eq!(store.undo_hiding("p").unwrap(), 1);
+
+    hide(&store, 1, None);
+    assert_eq!(new_entries(&undo).await, [], "no stream sends");
+    let relay = StreamRelay { stream: "s".into(), url: "wss://a".into() };
+    let cursor = PublishCursor { seq: 2, started_at: 0, since: 0, saved_at: 0 };
+    store.upstream_tables().save_publish_cursor(relay, cursor, Vec::new()).await.unwrap();
+
+    hide(&store, 1, None);
+    let new_reason = Hide { reason: "dull".to_owned(), ..by_plugin(None) };
+    assert_eq!(new_entries(&|| replace(by_plugin(None), vec![new_reason.clone()])).await, []);
+    let narrow = || replace(new_reason.clone(), vec![by_plugin(Some("a"))]);
+    assert_eq!(new_entries(&narrow).await, shown_in(&["b"]));
+    assert_eq!(new_entries(&undo).await, shown_in(&["a", "b"]));
+
+    hide(&store, 1, None);
+    let show_author = || store.show_authors(vec![note.pubkey]).unwrap();
+    assert_eq!(new_entries(&show_author).await, shown_in(&["a", "b"]));
+
+    hide(&store, 1, None);
+    store.hide_event(note.id, Hide { plugin: None, ..by_plugin(None) }).unwrap();
+    assert_eq!(new_entries(&undo).await, [], "the operator still hides it");
+    let unhide = || assert!(store.unhide_event(note.id).unwrap());
+    assert_eq!(new_entries(&unhide).await, shown_in(&["a", "b"]));
     store.close().await;
 }

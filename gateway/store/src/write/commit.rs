@@ -1,6 +1,7 @@
 //! The transactions of the writer: all changes of the event tables.
 
 mod memberships;
+mod shown_again;
 
 use std::sync::atomic::Ordering;
 
@@ -121,7 +122,9 @@ impl Writer<'_> {
                     WriteResult::RowsChanged(removed)
                 }
                 WriteCommand::Run(change, _) => {
-                    WriteResult::RowsChanged(change(&transaction, &self.changed)?)
+                    let count = change(&transaction, &self.changed)?;
+                    self.log_shown_again(&transaction, &mut commit.entries)?;
+                    WriteResult::RowsChanged(count)
                 }
             });
             at += 1;

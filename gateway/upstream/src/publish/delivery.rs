@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{EventReader, Receipt, Seq, StoreError};
 use nostr_gateway_protocol::EventId;
 
-use super::{RECHECK_AFTER, RelayPublisher, queue::QueuedEvent};
+use super::{PublishSelection, RECHECK_AFTER, RelayPublisher, queue::QueuedEvent};
 use crate::relays::{Connection, Outgoing, Priority, SendResult, Withholding};
 
 /// Answers that are recorded between two saves.
@@ -16,7 +16,7 @@ impl RelayPublisher {
     pub(super) fn deliver(&self, client: Connection, queued_event: QueuedEvent) -> Sending {
         let (reader, receipts) = (self.start.reader.clone(), self.receipts.clone());
         let is_private = self.start.choice.is_private_now(&queued_event);
-        let has_topics = !self.start.choice.topics.is_empty();
+        let choice = self.start.choice.clone();
         let QueuedEvent { seq, event, topic, origin, since, .. } = queued_event;
         let outgoing = Outgoing {
             event,
@@ -31,7 +31,7 @@ impl RelayPublisher {
             }
             let look_up = async {
                 let has_waited = seq > 0 && since.elapsed() > RECHECK_AFTER;
-                let is_gone = has_waited && !is_in_log(&*reader, seq, has_topics).await?;
+                let is_gone = has_waited && !is_in_log(&*reader, seq, &choice).await?;
                 Ok(is_gone.then_some(Withholding::Removed))
             };
             let result = client.send(&outgoing, look_up).await;
@@ -47,14 +47,14 @@ impl RelayPublisher {
 async fn is_in_log(
     reader: &dyn EventReader,
     seq: Seq,
-    has_topics: bool,
+    choice: &PublishSelection,
 ) -> Result<bool, StoreError> {
-    let entries = reader.log_after(seq - 1, 1).await.inspect_err(|error| {
+    let mut entries = reader.log_after(seq - 1, 1).await.inspect_err(|error| {
         tracing::warn!(%error, "cannot read the event log");
     })?;
-    Ok(entries
-        .first()
-        .is_some_and(|entry| entry.seq == seq && !entry.reach.hidden.applies(has_topics)))
+    let Some(mut entry) = entries.pop().filter(|entry| entry.seq == seq) else { return Ok(false) };
+    choice.add_topic(&mut entry);
+    Ok(!entry.reach.hidden.applies(!choice.topics.is_empty()))
 }
 
 /// Records the relay's answer if it is final.

@@ -56,7 +56,7 @@ const MAX_EPHEMERAL_IN_FLIGHT: usize = 64;
 
 /// What publishing to a relay needs.
 pub struct RelayPublisherConfig {
-    pub choice: PublishSelection,
+    pub choice: Arc<PublishSelection>,
     /// The limit for answers and profiles; `None` if they are not sent.
     pub context: Option<DailyQuota>,
     pub history: History,
@@ -264,9 +264,11 @@ impl RelayPublisher {
             if after >= head || !self.publish_queue.has_room() {
                 return Ok(());
             }
-            let entries = self.start.reader.log_after(after, PAGE).await.inspect_err(|error| {
-                tracing::warn!(%error, "cannot read the event log");
-            })?;
+            let mut entries =
+                self.start.reader.log_after(after, PAGE).await.inspect_err(|error| {
+                    tracing::warn!(%error, "cannot read the event log");
+                })?;
+            entries.iter_mut().for_each(|entry| self.start.choice.add_topic(entry));
             let (now, unix) = (Instant::now(), unix_now());
             if self.start.context.is_some() && !entries.is_empty() {
                 self.take_with_context(&entries).await?;

@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{DroppedEvent, EphemeralEvent, LogEntry, Seq, origin::is_from_swarm};
+use nostr_gateway_pipeline::{
+    DroppedEvent, EphemeralEvent, LogEntry, Previous, Seq, origin::is_from_swarm,
+};
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use nostr_gateway_sys::backoff::doubled;
 use tokio::time::Instant;
@@ -217,7 +219,9 @@ impl PublishQueue {
         let is_queued = is_earlier
             && (self.in_flight.contains_key(&entry.seq)
                 || self.waiting.values().chain(&self.refused).any(|other| other.seq == entry.seq));
-        if is_queued || !self.recent.add(entry.event.id) {
+        // It may have been queued, and then withheld because it was hidden.
+        let is_shown_again = matches!(entry.reach.previous, Previous::Hidden { .. });
+        if is_queued || !(self.recent.add(entry.event.id) || is_shown_again) {
             return false;
         }
         let mut due = now;

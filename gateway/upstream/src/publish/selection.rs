@@ -31,6 +31,19 @@ impl PublishSelection {
         is_from_relay(origin, &self.stream, &self.url)
     }
 
+    /// Gives the entry of an event that is shown again a topic of this stream that shows it, if there is one.
+    /// It then counts like the entry with which the event has entered that topic.
+    pub fn add_topic(&self, entry: &mut LogEntry) {
+        if let Previous::Hidden { shown_in, .. } = &entry.reach.previous {
+            let is_read = |topic: &&TopicName| {
+                (self.topics.is_empty() || self.topics.contains(topic))
+                    && !self.private.contains(topic)
+            };
+            entry.topic = shown_in.iter().find(is_read).cloned();
+            entry.reach.hidden.in_topic = entry.topic.is_none();
+        }
+    }
+
     /// Whether this log entry is a reason to send its event. An event in several topics may have several such
     /// entries. `now` is in Unix seconds.
     pub fn wants(&self, entry: &LogEntry, from: &PublishCursor, now: u64) -> bool {
@@ -39,8 +52,12 @@ impl PublishSelection {
 
     /// The same, whatever the filter says.
     pub fn may_send(&self, entry: &LogEntry, from: &PublishCursor, now: u64) -> bool {
+        let stored_at = match entry.reach.previous {
+            Previous::Hidden { first, .. } => first,
+            _ => entry.seq,
+        };
         // Events stored before the stream started are selected by their creation time.
-        (entry.seq > from.started_at || entry.event.created_at >= from.since)
+        (stored_at > from.started_at || entry.event.created_at >= from.since)
             && !self.is_from_relay(&entry.origin)
             && self.selects(&entry.event, &entry.reach, entry.topic.as_slice(), now)
     }
@@ -61,7 +78,7 @@ impl PublishSelection {
             && queued_event.topic.as_ref().is_some_and(|topic| self.private.contains(topic))
     }
 
-    /// Whether the event has just become public, or has entered a topic of this stream.
+    /// Whether the event has just become public, is shown again, or has entered a topic of this stream.
     fn selects(&self, event: &Event, reach: &Reach, joined: &[TopicName], now: u64) -> bool {
         // A topic may have become private since the stream was configured.
         let is_sent = |topic| self.topics.contains(topic) && !self.private.contains(topic);
@@ -145,6 +162,24 @@ mod tests {
         assert!(cats.wants(&step(Some(topic("cats")), joined()), &FROM, NOW), "it joined");
         assert!(!cats.wants(&step(Some(topic("dogs")), public()), &FROM, NOW));
         assert!(!cats.wants(&step(None, public()), &FROM, NOW));
+    }
+
+    #[test]
+    fn an_event_that_is_shown_again_is_selected_like_a_new_one() {
+        let wants = |topics: &[&str], shown_in: &[&str], origin: &str, from: &PublishCursor| {
+            let shown_in = shown_in.iter().copied().map(topic).collect();
+            let reach = Reach::after(Previous::Hidden { first: 5, shown_in }, Audience::Public);
+            let mut shown = entry(note(), None, reach, origin);
+            let choice = choice("{}", topics);
+            choice.add_topic(&mut shown);
+            choice.wants(&shown, from, NOW)
+        };
+        assert!(wants(&[], &[], "client", &FROM));
+        assert!(wants(&["cats"], &["dogs", "cats"], "client", &FROM));
+        assert!(!wants(&["cats"], &["dogs"], "client", &FROM));
+        assert!(!wants(&["cats"], &["cats"], "upstream/s/wss://a", &FROM));
+        let began_later = PublishCursor { started_at: 7, since: NOW, ..FROM };
+        assert!(!wants(&["cats"], &["cats"], "client", &began_later));
     }
 
     #[test]

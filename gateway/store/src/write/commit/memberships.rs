@@ -130,24 +130,36 @@ impl Writer<'_> {
     ) -> rusqlite::Result<Seq> {
         let origin = write.origin.log_name();
         let prefix = if reach.previous == Previous::Local { RELEASED } else { "" };
+        let seq = self.append_join(connection, row, topic, &format!("{prefix}{origin}"))?;
+        entries.push(LogEntry {
+            seq,
+            event: write.event.shared().clone(),
+            topic: topic.cloned(),
+            reach,
+            origin: origin.into(),
+        });
+        Ok(seq)
+    }
+
+    /// Saves a later log entry of a stored event. Returns its sequence number.
+    pub(super) fn append_join(
+        &mut self,
+        connection: &Connection,
+        row: i64,
+        topic: Option<&TopicName>,
+        origin: &str,
+    ) -> rusqlite::Result<Seq> {
         let topic_number = match topic {
             Some(topic) => self.topics.get_or_insert(connection, topic.as_str())?,
             None => NO_TOPIC,
         };
-        let origin_number = self.origins.get_or_insert(connection, &format!("{prefix}{origin}"))?;
+        let origin_number = self.origins.get_or_insert(connection, origin)?;
         let position = self.next_position();
         connection
             .prepare_cached(
                 "INSERT INTO joins (seq, event, topic, origin) VALUES (?1, ?2, ?3, ?4)",
             )?
             .execute(params![position, row, topic_number, origin_number])?;
-        entries.push(LogEntry {
-            seq: position.cast_unsigned(),
-            event: write.event.shared().clone(),
-            topic: topic.cloned(),
-            reach,
-            origin: origin.into(),
-        });
         Ok(position.cast_unsigned())
     }
 

@@ -208,9 +208,11 @@ def incomplete(now: Snapshot) -> Iterator[Case]:
 
 
 def unrouted(now: Snapshot) -> Iterator[Case]:
-    """An answer on `/` enters the topics of its target, and a public profile those of the answer."""
+    """An answer on `/` enters the topics of its target, and a public profile those of the answer without a newer one."""
     for at in now.world.gateways:
         for context, event, topic in at.due_context:
+            if now.has_newer_version(at, context, topic):
+                continue
             if event in now.inside[at, topic] and not now.may_skip(at, event) and not now.may_skip(at, context):
                 text = f"{context} has not followed {event} into {topic} at {at}"
                 yield Case(context in now.inside[at, topic], text, context, [at])

@@ -26,11 +26,11 @@ def undeleted(now: Snapshot) -> Iterator[Case]:
 
 def selected_notes(now: Snapshot) -> list[Event]:
     notes = [event for event in now.current if event.kind == NOTE and FAULTY_HASHTAG in event.tags("t")]
-    return [note for note in notes if not note.private and not now.may_skip(now.world.sender, note)]
+    return [note for note in notes if not note.private and not now.may_withhold(now.world.sender, note)]
 
 
 def unsent(now: Snapshot) -> Iterator[Case]:
-    """The stream sends the selected notes of its topic."""
+    """The stream sends the selected notes of its topic, also those that were hidden for a time."""
     at = now.world.sender
     for note in selected_notes(now):
         if note.origin != FAULTY_RELAY and note in now.inside[at, at.topics[0]]:
@@ -43,6 +43,7 @@ def unread(now: Snapshot) -> Iterator[Case]:
     events = [event for event in now.current if event.origin == FAULTY_RELAY and not now.may_skip(at, event)]
     inside = now.inside[at, at.topics[0]]
     notes = {note for note in selected_notes(now) if note.origin == FAULTY_RELAY or note in inside}
+    notes = {note for note in notes if not now.may_skip(at, note)}
     posts = {event for event in events if event in notes or event.parent in notes}
     for event in posts.union(*(profiles(post, events) for post in posts)):
         yield Case(event in inside, f"{at} lacks {event} of the faulty relay", event, [at])

@@ -106,6 +106,8 @@ class Gateway:
         self.deferred: set[str] = set()
         # Ids that its rules may have refused at any time. A stream need not read them again.
         self.refused: set[str] = set()
+        # Ids that it has shown again. A stream must send them, but need not go back for their context.
+        self.shown_again: set[str] = set()
         # Context that must be in a topic here while the event that it belongs to is: context, event and topic.
         self.due_context: list[tuple[Event, Event, str]] = []
         self.has_timeline = False

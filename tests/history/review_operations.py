@@ -55,8 +55,7 @@ def unhide(world: World, at: Gateway, dice: Random) -> bool:
     exit_code = at.attempt("unhide", event.id).returncode
     world.log(f"unhide {event}: exit code {exit_code}", at, [event])
     at.rules.hidden.remove(event.id)
-    # A stream need not go back for it.
-    at.refused.add(event.id)
+    at.shown_again.add(event.id)
     if at is world.sender:
         world.hidden_unsent.discard(event)
     was_stored = event.id in at.export()

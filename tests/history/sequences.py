@@ -131,6 +131,8 @@ def outbox(world: World) -> None:
         time.sleep(FAULT_DURATION)
         do(world, at, problems.waiting, problems.status_check)
     do(world, at, faulty.relay_recovers, faulty.faulty_reply)
+    # The relay gets the first note after the stream has skipped it, and never the second one.
+    do(world, at, reviews.unhide, faulty.hidden_note)
 
 
 def removals(world: World) -> None:

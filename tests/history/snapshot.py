@@ -55,12 +55,19 @@ class Snapshot:
     def may_lack(self, at: Gateway, event: Event) -> bool:
         return self.may_refuse(at, event) or may_evict(at, event)
 
+    def has_newer_version(self, at: Gateway, event: Event, topic: str) -> bool:
+        versions = (other for other in self.inside[at, topic] if other.address and other.address == event.address)
+        return any(version.created_at > event.created_at for version in versions)
+
     def may_replace(self, at: Gateway, event: Event, topic: str) -> bool:
         """Whether a newer private version replaces it, because the gateway gets it only from this private topic."""
-        is_newer = (new.address == event.address and new.created_at > event.created_at for new in self.inside[at, topic])
-        return topic in PRIVATE_TOPICS and bool(event.address) and event not in self.stored[at] and any(is_newer)
+        return topic in PRIVATE_TOPICS and event not in self.stored[at] and self.has_newer_version(at, event, topic)
 
     def may_skip(self, at: Gateway, event: Event) -> bool:
         """Whether a stream or the routing of context may have left it out."""
+        return event.id in at.shown_again or self.may_withhold(at, event)
+
+    def may_withhold(self, at: Gateway, event: Event) -> bool:
+        """Whether a stream that selects it need not send it."""
         is_excluded = event.id in at.refused or event.id in at.rules.hidden
         return event not in self.current or is_excluded or self.may_lack(at, event)

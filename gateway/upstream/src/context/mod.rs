@@ -8,6 +8,7 @@
 
 mod admission;
 mod fetch;
+mod late_notes;
 mod listener;
 mod live;
 mod pass;

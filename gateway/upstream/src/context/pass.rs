@@ -6,11 +6,11 @@ use nostr_gateway_pipeline::{
     Audience, LocalReason, Role, Scope, Span, StoreError, Viewer, origin::is_from_relay,
     upstream_store::QueryPartId,
 };
-use nostr_gateway_protocol::{Event, Filter, context::REPLY_KINDS, references::Reference};
+use nostr_gateway_protocol::{Event, EventId, Filter, context::REPLY_KINDS, references::Reference};
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{LIVE_S, Note};
-use crate::{config::History, relay::UpstreamRelay, relay_query::QueryPart};
+use super::{LIVE_S, Note, late_notes::LateNotes};
+use crate::{UpstreamConfig, config::History, relay::UpstreamRelay, relay_query::QueryPart};
 
 const PAGE: u64 = 1_000;
 /// Notes of one second, which a page cannot split.
@@ -37,12 +37,18 @@ pub(super) struct Pass<'r> {
     started_at: u64,
     /// An earlier pass began at `until`, and read the notes back to `from`.
     done: Option<Span>,
+    /// `None` with `follow`, where too many relays would each read the log.
+    late_notes: Option<LateNotes<'r>>,
     /// The next page ends here; `None` at the end.
     pub until: Option<u64>,
 }
 
 impl<'r> Pass<'r> {
-    pub async fn load(relay: &'r UpstreamRelay, part: QueryPart) -> Result<Self, StoreError> {
+    pub async fn load(
+        relay: &'r UpstreamRelay,
+        part: QueryPart,
+        stream: &UpstreamConfig,
+    ) -> Result<Self, StoreError> {
         let (backfill, started_at) = (&relay.backfill, unix_now());
         let since = match part.history {
             History::None => backfill.coverage(part.part).await?.lock().await.started_at(),
@@ -55,12 +61,25 @@ impl<'r> Pass<'r> {
         // A later one was saved while the clock was ahead.
         let done = saved.pop().filter(|done| done.until <= started_at);
         let until = Some(part.filter.until.unwrap_or(u64::MAX));
-        Ok(Self { key, relay, part, since, started_at, done, until })
+        let mut late_notes = None;
+        if stream.follow.is_empty() {
+            let skipped = done.map(|done| Filter {
+                since: Some(done.from.max(since)),
+                until: until.min(Some(done.until.saturating_sub(OVERLAP_S))),
+                ..part.filter.clone()
+            });
+            late_notes = Some(LateNotes::load(relay, key, skipped).await?);
+        }
+        Ok(Self { key, relay, part, since, started_at, done, late_notes, until })
     }
 
     /// Reads the next notes. If an earlier pass has had them, also returns since when their context is missing.
     pub async fn read(&mut self) -> Result<(Vec<Note>, Option<u64>), StoreError> {
         let Some(until) = self.until else { return Ok((Vec::new(), None)) };
+        if let Some(late_notes) = self.late_notes.as_mut().filter(|late| late.has_more()) {
+            let ids = late_notes.read().await?;
+            return Ok((self.notes_with_ids(ids).await?, None));
+        }
         let (mut from, mut missing_since) = (0, None);
         if let Some(done) = self.done.filter(|done| until >= done.from) {
             let [checked, was_live] = [OVERLAP_S, LIVE_S].map(|age| done.until.saturating_sub(age));
@@ -79,10 +98,27 @@ impl<'r> Pass<'r> {
             events.extend(self.scan(Span { from, until: from }, MAX_PER_SECOND).await?);
         }
         self.continue_before(from);
+        Ok((self.nameable(events).await?, missing_since))
+    }
+
+    async fn notes_with_ids(&self, mut ids: Vec<EventId>) -> Result<Vec<Note>, StoreError> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        // The lists of a filter are sorted.
+        ids.sort_unstable();
+        ids.dedup();
+        let limit = Some(ids.len() as u64);
+        let events =
+            self.select(Filter { ids: Some(ids), limit, ..self.part.filter.clone() }).await?;
+        self.nameable(events).await
+    }
+
+    /// Leaves out private notes, unless this relay has delivered them.
+    async fn nameable(&self, mut events: Vec<(Reference, Note)>) -> Result<Vec<Note>, StoreError> {
         let UpstreamRelay { source, backfill, .. } = self.relay;
         let stored =
             backfill.reader.referenced(events.iter().map(|(id, _)| id.clone()).collect()).await?;
-        // A private note is named only to the relay that has delivered it.
         events.retain(|(id, _)| {
             stored.of(id).iter().any(|stored| {
                 matches!(
@@ -91,7 +127,7 @@ impl<'r> Pass<'r> {
                 ) || is_from_relay(&stored.origin, &source.stream, &source.url)
             })
         });
-        Ok((events.into_iter().map(|(_, note)| note).collect(), missing_since))
+        Ok(events.into_iter().map(|(_, note)| note).collect())
     }
 
     fn continue_before(&mut self, from: u64) {
@@ -99,11 +135,14 @@ impl<'r> Pass<'r> {
     }
 
     async fn scan(&self, span: Span, limit: u64) -> Result<Vec<(Reference, Note)>, StoreError> {
-        let UpstreamRelay { source, backfill, .. } = self.relay;
         let (since, until) = (Some(span.from), Some(span.until));
         // Search results are not ordered by time, so they are one page.
         let limit = Some(if self.part.filter.words().is_some() { MAX_PER_SECOND } else { limit });
-        let filter = Filter { since, until, limit, ..self.part.filter.clone() };
+        self.select(Filter { since, until, limit, ..self.part.filter.clone() }).await
+    }
+
+    async fn select(&self, filter: Filter) -> Result<Vec<(Reference, Note)>, StoreError> {
+        let UpstreamRelay { source, backfill, .. } = self.relay;
         if filter.words().is_some() && !backfill.reader.can_search() {
             return Ok(Vec::new());
         }
@@ -125,7 +164,10 @@ impl<'r> Pass<'r> {
     }
 
     /// Saves the progress, once it includes that of the earlier pass.
-    pub async fn save(&self) -> Result<(), StoreError> {
+    pub async fn save(&mut self) -> Result<(), StoreError> {
+        if let Some(late_notes) = &mut self.late_notes {
+            late_notes.save().await?;
+        }
         let from = self.until.map_or(self.since, |until| until.saturating_add(1));
         if self.until.is_some() && self.done.is_some_and(|done| from > done.from) {
             return Ok(());

@@ -181,7 +181,7 @@ impl<'r> Session<'r> {
                     .filter(|part| passed.insert(part.part)),
             );
             for part in parts {
-                passes.push(Pass::load(relay, part).await?);
+                passes.push(Pass::load(relay, part, &context.stream.config).await?);
             }
             self.bring(notes, None, Priority::Live).await?;
             self.retry_refused().await?;

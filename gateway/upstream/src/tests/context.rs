@@ -95,6 +95,27 @@ async fn stored_notes_get_their_context_when_it_is_turned_on_and_after_a_pause()
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_old_note_gets_its_context_although_the_stream_stops_before_it_could_ask() {
+    for age_s in [2 * 86_400, 20 * 86_400] {
+        let gateway = Gateway::start().await;
+        let [unasked, unseen] = [age_s; 2].map(Thread::new);
+        let relay =
+            Relay::new(Script::default(), &[&unasked.context[..], &unseen.context].concat());
+        let streams = [bridge(&relay, json!({}))];
+        gateway.apply(&streams).await;
+        complete(&gateway).await;
+
+        relay.go_offline();
+        gateway.publish(std::slice::from_ref(&unasked.note)).await;
+        gateway.apply(&[]).await;
+        gateway.publish(std::slice::from_ref(&unseen.note)).await;
+        relay.go_online();
+        gateway.apply(&streams).await;
+        gateway.has_exactly("town", &[unasked.wanted(), unseen.wanted()].concat()).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reactions_are_limited_and_displace_no_reply() {
     let (gateway, thread, fan) = (Gateway::start().await, Thread::new(5_000), Keys::generate());
     let reactions = Vec::from_iter((0..1_200).map(|n| answer(&fan, 7, &thread.note, n)));

@@ -200,6 +200,9 @@ def incomplete(now: Snapshot) -> Iterator[Case]:
     for at in now.world.gateways:
         for event in (event for event in now.current if now.follows(at, event) and not now.may_lack(at, event)):
             for peer, link in now.links(at):
+                # A copy from a private topic stays private, although a neighbor lists it.
+                if any(now.may_replace(at, event, topic) for topic in now.topics(peer, event) & set(at.all_topics)):
+                    continue
                 topics = now.topics(peer, event) & now.earlier.topics(peer, event)
                 if link in PUBLIC_TOPICS and topics & PUBLIC_TOPICS:
                     text = f"{at} lacks the followed {event}, which {peer} has"

@@ -4,7 +4,7 @@ from collections import Counter
 from typing import Container, Iterable, Optional
 
 from gateways import Gateway
-from model import ANSWERS, Event, Loss, may_be_gone
+from model import ANSWERS, REMOVED_MEMBER, Event, Loss, may_be_gone
 from world import World
 
 
@@ -80,6 +80,14 @@ def check_waits(world: World, at: Gateway, reviews: Iterable[str], set_aside: Co
 
 
 def take_inventory(world: World, at: Gateway, when: str) -> None:
-    """Records which events the gateway has kept, before a later exemption or a neighbor's copy can hide a loss."""
-    stored = at.export()
-    world.inventory += [(at, event, when, event.id in stored) for event in must_keep(world, at)]
+    """Records which events the gateway has kept, before a later exemption or a neighbor's copy can hide a loss.
+
+    A note that came back to a new machine from a member that is removed now may wait for review, until another copy
+    frees it. `lost` demands that.
+    """
+    events, kept = must_keep(world, at), set(at.export())
+    if any(event.id not in kept for event in events):
+        kept.update(id for id, reason in at.review_queue().items() if REMOVED_MEMBER in reason)
+        # It may have been freed since the first export.
+        kept.update(at.export())
+    world.inventory += [(at, event, when, event.id in kept) for event in events]

@@ -122,7 +122,12 @@ fn quoted(event: &Event) -> impl Iterator<Item = Reference> {
     names.filter_map(Reference::from_text).filter(is_valid).take(MAX_TARGETS)
 }
 
-fn is_valid(reference: &Reference) -> bool {
+/// The public entries of a list that name events (NIP-51), in its order.
+pub fn listed(list: &Event) -> impl DoubleEndedIterator<Item = Reference> {
+    references::tagged(list).filter_map(Reference::from_text).filter(is_valid)
+}
+
+pub(crate) fn is_valid(reference: &Reference) -> bool {
     let Reference::Address(at) = reference else { return true };
     match kinds::class(at.kind) {
         Class::Replaceable => at.identifier.is_empty(),

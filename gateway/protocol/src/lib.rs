@@ -31,6 +31,7 @@ pub mod fuzz;
 #[allow(clippy::unwrap_used, reason = "test code fails loudly")]
 pub mod fuzz_corpus;
 pub mod hex;
+pub mod hints;
 pub mod hyperloglog;
 pub mod id_set;
 pub mod inbox;

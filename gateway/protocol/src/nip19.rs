@@ -54,6 +54,12 @@ pub(crate) fn relay_hints(text: &str) -> Vec<String> {
     fields(&data, 1).map(|url| String::from_utf8_lossy(url).into_owned()).collect()
 }
 
+/// The author in `nevent1…`.
+pub(crate) fn author_hint(text: &str) -> Option<PublicKey> {
+    let data = payload(&normalize(text), "nevent")?;
+    Some(PublicKey(field(&data, 2)?.try_into().ok()?))
+}
+
 /// Decodes 64 hex digits, the `bare` form, or the form `with_hints`.
 pub(crate) fn decode(text: &str, bare: &str, with_hints: &str) -> Option<[u8; 32]> {
     let text = normalize(text);

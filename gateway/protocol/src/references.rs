@@ -63,11 +63,11 @@ fn topic_in(url: &str) -> Option<String> {
     Some(percent_decode_str(name).decode_utf8_lossy().into_owned())
 }
 
-fn is_reference_tag(name: &str) -> bool {
+pub(crate) fn is_reference_tag(name: &str) -> bool {
     matches!(name, "e" | "E" | "q" | "a" | "A")
 }
 
-pub(crate) fn tagged(event: &Event) -> impl Iterator<Item = &str> {
+pub(crate) fn tagged(event: &Event) -> impl DoubleEndedIterator<Item = &str> {
     event.tags.iter().filter_map(|tag| match tag.as_slice() {
         [name, value, ..] if is_reference_tag(name) => Some(value.as_str()),
         _ => None,

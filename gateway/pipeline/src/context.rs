@@ -2,9 +2,11 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, references::Reference};
+use nostr_gateway_protocol::{
+    Event, EventId, PublicKey, TopicName, nip19::Address, references::Reference,
+};
 
-use crate::{Audience, EventReader, Placement, Seq, StoreError};
+use crate::{Audience, EventReader, LocalReason, Placement, Seq, StoreError};
 
 /// Stored events for each reference.
 #[derive(Debug, Default)]
@@ -19,6 +21,22 @@ impl ByReference {
     pub fn all(&self) -> impl Iterator<Item = &Referenced> {
         self.0.values().flatten()
     }
+}
+
+/// Why a version for which [`is_outdated`] holds is not sent.
+pub const OUTDATED: &str = "a relay has delivered a newer version";
+
+/// Whether a relay has delivered a newer version of this event. That copy is local, so it has not replaced a
+/// public one, but its author no longer wants the older one spread.
+pub async fn is_outdated(reader: &dyn EventReader, event: &Event) -> Result<bool, StoreError> {
+    let Some(identifier) = event.identifier() else { return Ok(false) };
+    let address = Address { kind: event.kind, author: event.pubkey, identifier: identifier.into() };
+    let versions = reader.referenced([Reference::Address(address)].into()).await?;
+    let mut newer = versions.all().take_while(|version| version.id != event.id);
+    Ok(newer.any(|version| {
+        version.placement.audience == Audience::Local(LocalReason::Fetched)
+            && version.created_at >= event.created_at
+    }))
 }
 
 /// A stored event, without its text.

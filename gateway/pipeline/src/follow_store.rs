@@ -1,22 +1,45 @@
 //! Saved state of streams that follow public keys.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::PublicKey;
 
 use super::StoreError;
 
-/// Limit on saved groups over all streams.
+/// Limit on saved groups over all streams, and on the relays whose latest posts are saved.
 pub const MAX_GROUPS: usize = 16_384;
+
+/// For each author, the `created_at` of the latest post that a relay has delivered.
+pub type PostTimes = BTreeMap<PublicKey, u64>;
+
+/// The same for relays, by their URLs.
+pub type RelayPostTimes = Vec<(Arc<str>, PostTimes)>;
+
+/// What a relay is asked about a group of authors. The numbers are on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GroupPurpose {
+    /// Their events that the stream's filter selects.
+    Notes = 0,
+    /// Their relay lists and profiles.
+    Lists = 1,
+    /// The answers to their notes, which are read elsewhere.
+    Answers = 2,
+}
+
+impl GroupPurpose {
+    pub const ALL: [Self; 3] = [Self::Notes, Self::Lists, Self::Answers];
+}
 
 /// Authors that are queried at one relay together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedGroup {
     /// The relay, normalized with [`nostr_gateway_protocol::normal_url`].
     pub url: Arc<str>,
-    /// The group reads relay lists and follow lists, not events of the stream's filter.
-    pub lists: bool,
+    pub purpose: GroupPurpose,
     /// Whether the relay is currently connected.
     pub open: bool,
     pub id: u64,
@@ -35,5 +58,15 @@ pub trait FollowStore: Send + Sync + 'static {
         stream: Arc<str>,
         relays: Vec<Arc<str>>,
         groups: Vec<SavedGroup>,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
+    /// Loads what each relay of a stream has delivered.
+    fn latest_posts(&self, stream: Arc<str>) -> BoxFuture<'_, Result<RelayPostTimes, StoreError>>;
+
+    /// Replaces that for these relays. A relay without posts is deleted.
+    fn save_latest_posts(
+        &self,
+        stream: Arc<str>,
+        relays: RelayPostTimes,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 }

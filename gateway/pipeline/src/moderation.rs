@@ -13,6 +13,7 @@ use std::{
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, Network, PublicKey, Reason, kinds};
+use tokio::sync::watch;
 
 use super::{PeerId, StoreError};
 
@@ -64,6 +65,11 @@ impl RuleList {
             Self::BannedPeers => "banned_peers",
             Self::Relay => "relay",
         }
+    }
+
+    /// Whether it bans events, by their author or their id.
+    pub const fn bans_events(self) -> bool {
+        matches!(self, Self::BannedPubkeys | Self::BannedEvents)
     }
 
     fn named(name: &str) -> Option<Self> {
@@ -222,6 +228,7 @@ pub struct Moderation {
     /// Serializes changes.
     turn: tokio::sync::Mutex<()>,
     changes: AtomicU64,
+    lifted: watch::Sender<()>,
 }
 
 impl Moderation {
@@ -248,6 +255,11 @@ impl Moderation {
     /// Number of changes since the start.
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
+    }
+
+    /// Changes when a ban may have been lifted. [`crate::UpstreamStore::lifted_bans`] then has it.
+    pub fn lifted(&self) -> watch::Receiver<()> {
+        self.lifted.subscribe()
     }
 
     /// See [`Rules::refusal`].
@@ -283,6 +295,7 @@ impl Moderation {
         for (list, item, text) in &change.put {
             rules.put(*list, item, text)?;
         }
+        let lifts_ban = change.take.iter().any(|(list, _)| list.bans_events());
         // Apply the new rules before saving. Otherwise events that the old rules still refuse could be
         // recorded as banned after the store has deleted the records of a lifted ban.
         let before = self.rules.swap(Arc::new(rules));
@@ -293,6 +306,9 @@ impl Moderation {
             self.rules.store(before);
             self.changes.fetch_add(1, Ordering::AcqRel);
             return Err(error.into());
+        }
+        if lifts_ban {
+            self.lifted.send_replace(());
         }
         Ok(())
     }

@@ -93,6 +93,13 @@ impl Routing {
         !self.routes.load().default.is_empty()
     }
 
+    /// The public topics that an ordinary note goes to.
+    pub fn public_defaults(&self) -> Vec<TopicName> {
+        let mut topics = self.routes.load().default.to_vec();
+        topics.retain(|topic| !self.private.contains(topic));
+        topics
+    }
+
     /// The given topics that are joined or private here, each once.
     pub fn joined_among<'a>(
         &self,

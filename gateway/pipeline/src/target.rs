@@ -37,6 +37,8 @@ pub struct SharingRule {
     pub local: Option<LocalReason>,
     /// The id of the client; see [`super::ClientApp`].
     pub client: i64,
+    /// The event was created a moment ago.
+    pub is_fresh: bool,
     /// The client uses a private topic, and may send the same event there.
     pub waits: bool,
     /// The event names an unknown one, which a restored private topic may have.
@@ -55,6 +57,7 @@ impl Target {
         Self::Routed(SharingRule {
             local,
             client: 0,
+            is_fresh: false,
             waits: false,
             awaits_history: false,
             refusal_of_protected: None,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_protocol::EventId;
+use nostr_gateway_protocol::{EventId, PublicKey};
 
 use super::{Seq, Span, StoreError};
 
-/// Limit on saved cursors in each direction, over all streams.
-pub const MAX_CURSORS: usize = 16_384;
+/// Limit on saved cursors in each direction, over all streams. A timeline has eight or more for each relay.
+pub const MAX_CURSORS: usize = 131_072;
 /// Limit on the saved spans of one query; beyond it, the oldest are deleted.
 pub const MAX_SPANS: usize = 16;
 /// Limit on the dropped events that are recorded for one stream.
@@ -70,6 +70,13 @@ pub struct SavedLimit {
     pub expires_at: u64,
 }
 
+/// A ban that has ended. What it has removed or refused can be fetched again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LiftedBan {
+    Author(PublicKey),
+    Event(EventId),
+}
+
 /// Persists the state of streams. Every change is a separate commit, so do not call it for each event.
 pub trait UpstreamStore: Send + Sync + 'static {
     /// Loads the spans of `created_at` for which all matching events of the relay are stored, oldest first. A
@@ -125,6 +132,9 @@ pub trait UpstreamStore: Send + Sync + 'static {
         day: u64,
         bytes: u64,
     ) -> BoxFuture<'_, Result<u64, StoreError>>;
+
+    /// Loads the latest lifted bans after the one with this number, each with its own, oldest first.
+    fn lifted_bans(&self, after: u64) -> BoxFuture<'_, Result<Vec<(u64, LiftedBan)>, StoreError>>;
 
     /// Loads the dropped events of a stream, newest first.
     fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>>;

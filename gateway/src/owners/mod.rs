@@ -106,6 +106,10 @@ impl Outbox {
 }
 
 impl OwnerService {
+    pub fn routing(&self) -> &Routing {
+        &self.setup.routing
+    }
+
     /// Continues with the held events and deliveries of the last run.
     ///
     /// # Errors

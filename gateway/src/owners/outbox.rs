@@ -12,7 +12,9 @@ use super::{
 };
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, EventReader, LocalReason, Origin, StoreError, WayOut},
+    pipeline::{
+        Audience, EventReader, LocalReason, Origin, StoreError, WayOut, context::is_outdated,
+    },
     protocol::{Event, EventId, PublicKey, Reason, VerifiedEvent, context, kinds},
     store::owners::{
         deferred_sharing::LocatedEvent,
@@ -156,18 +158,16 @@ impl OwnerService {
         if self.relays_of(author, "write").await?.is_empty() {
             self.fetch(author, &lists_of([author].into(), RELAY_LIST)).await?;
         }
-        let list = store.published_version(author, RELAY_LIST).await?.ok_or(NO_RELAY_LIST)?;
-        let own = self.relays_in(&list, "write");
-        if own.is_empty() {
-            return Err(NO_RELAY_LIST.into());
-        }
+        // Without any, the events stay queued for a later list, but the people they mention get them now.
+        let own = self.relays_of(author, "write").await?;
         let mut profile = Vec::new();
-        for version in
-            store.referenced(context::profile(author).into()).await?.0.into_values().flatten()
-        {
-            profile.extend(
-                store.locate(version.id).await?.filter(|version| barred(version).is_none()),
-            );
+        for version in store.referenced(context::profile(author).into()).await?.all() {
+            if let Some(version) = store.locate(version.id).await?
+                && barred(&version).is_none()
+                && !is_outdated(&**store, &version.event).await?
+            {
+                profile.push(version);
+            }
         }
         // These do not wait for the lists of others.
         let (mut deliveries, mut mentioned) = (Vec::new(), BTreeSet::new());
@@ -192,11 +192,14 @@ impl OwnerService {
                 urls.extend(relays.into_iter().take(MAX_RELAYS_PER_MENTION));
             }
             deliveries.extend(urls.into_iter().map(|url| (event.id, url)));
-            if is_complete {
+            if is_complete && !own.is_empty() {
                 finishing.push(self.finish(event.id, outbox, None));
             }
         }
         self.queue_for(deliveries, &profile).await?;
+        if own.is_empty() {
+            return Err(NO_RELAY_LIST.into());
+        }
         // Together, so that they share a commit.
         if try_join_all(finishing).await?.len() < events.len() {
             return Err("cannot look up the relays of mentioned users".into());

@@ -121,7 +121,8 @@ impl OwnerService {
         downtimes: &Downtimes,
     ) -> Result<Option<Problem>, StoreError> {
         let problem = |cause: &str| {
-            let effect = format!("the events of an owner are sent to no relay, because {cause}");
+            let effect =
+                format!("the events of an owner reach no relay of their own, because {cause}");
             Problem::new(ProblemCode::OutboxWithoutRelay, "", effect)
         };
         for owner in owners {

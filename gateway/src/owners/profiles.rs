@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::OwnerService;
 use crate::{
-    pipeline::{EventReader, LogEntry, LogTail, Origin, StoreError, Target},
+    pipeline::{EventReader, LogEntry, LogTail, Origin, StoreError, Target, context::is_outdated},
     protocol::context,
 };
 
@@ -34,6 +34,7 @@ impl OwnerService {
                 if !versions.iter().any(|version| version.placement.topics.contains(&topic))
                     && let Some(public) = versions.iter().find(|version| version.is_public_in(&[]))
                     && let Some(event) = public.read(store).await?
+                    && !is_outdated(store, &event).await?
                 {
                     let target = Target::Successor(topic.clone());
                     self.submit(Arc::unwrap_or_clone(event), Origin::Import, target).await;

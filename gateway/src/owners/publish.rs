@@ -23,9 +23,12 @@ use crate::{
     },
     protocol::{Event, PublicKey, Reason, inbox, kinds, references},
     store::owners::client_facts::ClientFact,
+    upstream::follow::lists::RELAY_LIST,
 };
 
 const NO_TOPIC: &str = "no route, hashtag or default topic (topics.default) applies to it";
+const NO_WRITE_RELAY: &str = "warning: this list has no write relay that the outbox can use, so your \
+                              notes now reach only the people they mention; add a public relay";
 /// Not `auth-required`: clients would authenticate and send it again.
 const PROTECTED: &str = "this relay passes notes on, and \"Protected\" (NIP-70) forbids that; \
                          switch it off and send again";
@@ -101,8 +104,14 @@ impl OwnerService {
         }
         let has_no_way_out = self.has_no_way_out(&event, evidence, now)
             && !Box::pin(self.answers_in_topic(&event)).await;
-        let rule =
-            SharingRule { local, client: app.id, waits, awaits_history, refusal_of_protected };
+        let rule = SharingRule {
+            local,
+            client: app.id,
+            is_fresh: evidence.is_fresh,
+            waits,
+            awaits_history,
+            refusal_of_protected,
+        };
         let target = Target::Routed(rule);
         let known_relays = if kind == kinds::VANISH {
             // If the store fails, it refuses the request, too.
@@ -110,6 +119,9 @@ impl OwnerService {
         } else {
             BTreeSet::new()
         };
+        let stops_outbox = kind == RELAY_LIST
+            && self.outbox().config.enabled
+            && self.relays_in(&event, "write").is_empty();
         let ingest = &self.setup.relays.ingest;
         let (outcome, mut remark) =
             ingest.submit_explained(Candidate { event, origin, target }).await;
@@ -134,6 +146,9 @@ impl OwnerService {
             {
                 return (outcome, Some(format!("not sent to your relays: {}", reason.text).into()));
             }
+        }
+        if stops_outbox && evidence.is_owner && matches!(outcome, Outcome::Stored(_)) {
+            return (outcome, Some(NO_WRITE_RELAY.into()));
         }
         if has_no_way_out && matches!(outcome, Outcome::Stored(_) | Outcome::Shadowed) {
             remark.get_or_insert(Remark::Undeliverable(NO_TOPIC));

@@ -9,7 +9,10 @@ use super::{
     relay_lists::discover_relays,
 };
 use crate::{
-    pipeline::StoreError,
+    pipeline::{
+        StoreError,
+        context::{OUTDATED, is_outdated},
+    },
     protocol::EventId,
     store::owners::{deferred_sharing::LocatedEvent, deliveries::Destination},
     upstream::relays::{
@@ -90,6 +93,9 @@ impl OwnerService {
             priority: Priority::Owner,
         };
         let look_up = async {
+            if is_outdated(&*self.setup.store, &stored.event).await? {
+                return Ok(Some(Withholding::Barred(OUTDATED)));
+            }
             Ok(match self.setup.store.locate(stored.event.id).await? {
                 Some(now) => barred(&now).map(Withholding::Barred),
                 None => Some(Withholding::Removed),

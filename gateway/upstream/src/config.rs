@@ -87,10 +87,10 @@ section! {
         /// Rate limits.
         #[serde(default)]
         rates: UpstreamRates, Table(UpstreamRates::SECTION.keys);
-        /// With `follow`: connected relays, plus one for each of `discover`.
+        /// With `follow`: relays that are connected at a time, plus those of `discover`.
         #[serde(default = "default_max_relays")]
         max_relays: usize, Number(1, 1_000);
-        /// With `follow`: relays to read from per author.
+        /// With `follow`: relays that are kept open for each author. Their other relays are visited daily.
         #[serde(default = "default_relays_per_author")]
         relays_per_author: usize, Number(1, 5);
         /// With `follow`: up to 10 relays to search for contact and relay lists (kinds 3 and 10002). Best
@@ -291,6 +291,9 @@ section! {
         up_events_per_s: u32 = 0, Number(0, 1_000_000);
         /// Bytes of context per day, with all indexes: from all relays, and to each; 0 is unlimited.
         context_bytes_per_day: u64 = 250_000_000, Number(0, MAX_BYTES);
+        /// Bytes per day for finding events that reached a relay late, and answers to older notes; 0 is
+        /// unlimited.
+        look_back_bytes_per_day: u64 = 250_000_000, Number(0, MAX_BYTES);
     }
 }
 

@@ -15,8 +15,11 @@ use nostr_gateway_pipeline::{
     Candidate, Ingest, Origin, Outcome, PrivateTopics, Target,
     budget::{self, Class, Pool},
     metrics::Metrics,
+    moderation::Moderation,
 };
-use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, compute_id, kinds};
+use nostr_gateway_protocol::{
+    Event, EventId, PublicKey, TopicName, compute_id, context::has_context, kinds,
+};
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
 use tokio::{
@@ -25,10 +28,7 @@ use tokio::{
 };
 
 use super::{refused_events::RefusedEvents, seen::SeenEvents};
-use crate::{
-    context::{Note, RelayContext},
-    relay_query::RelayQuery,
-};
+use crate::{context::RelayContext, follow::LatestPosts, relay_query::RelayQuery};
 
 /// Events of one request in flight.
 const MAX_IN_FLIGHT: usize = 512;
@@ -60,6 +60,10 @@ impl Intake {
             comparing: Arc::new(Semaphore::new(MAX_RECONCILIATIONS)),
             turns: Arc::new(Semaphore::new(turns)),
         }
+    }
+
+    pub(super) fn moderation(&self) -> &Arc<Moderation> {
+        self.ingest.moderation()
     }
 }
 
@@ -151,6 +155,8 @@ pub(super) struct IntakeSource {
     pub observer: Box<dyn Fn(&Outcome) + Send + Sync>,
     /// Events of the stream's relays that were refused, so that each is decided about only once.
     pub refusals: Arc<RefusedEvents>,
+    /// Whose posts each relay has delivered; `None` if the relays are configured.
+    pub latest_posts: Option<Arc<LatestPosts>>,
     /// Private topics: relays must not learn what they contain.
     pub private: PrivateTopics,
     /// Limits live and backfilled events together.
@@ -307,7 +313,7 @@ impl IntakeSource {
             self.demand.as_ref().is_none_or(|demand| test(&demand.borrow(), &event))
         };
         if let Some(context) = self.context.as_ref().filter(|_| event.kind == kinds::DELETION)
-            && !demands(RelayQuery::is_affected_by)
+            && !demands(RelayQuery::accepts)
             && !context.has_target(&event).await
         {
             return IntakeResult::Done;
@@ -316,16 +322,20 @@ impl IntakeSource {
         let is_own = !(is_context || is_request) || demands(RelayQuery::selects);
         let is_copy = !is_own || self.demand.is_some() && self.target == Target::FETCHED;
         // The pipeline does not verify a duplicate.
-        let note = self
-            .context
-            .as_ref()
-            .filter(|_| is_own && compute_id(&event) == event.id)
-            .map(|_| Note::of(&event));
+        let has_true_id = (self.context.is_some() || self.latest_posts.is_some())
+            && compute_id(&event) == event.id;
+        let note = match &self.context {
+            Some(context) if is_own && has_true_id => Some(context.note_of(&event)),
+            _ => None,
+        };
+        let is_followed_post = has_true_id
+            && has_context(event.kind)
+            && demands(|query, event| query.names_author(&event.pubkey));
         let cost = (is_context && !is_own).then(|| budget::cost(&event));
 
         let origin = Origin::Upstream { stream: self.stream.clone(), url: self.url.clone() };
         let target = self.target.clone();
-        let (id, created_at) = (event.id, event.created_at);
+        let Event { id, pubkey, created_at, .. } = event;
         // Reconciliations leave these out. A deletion request may name private events.
         let is_hidden = kinds::is_for_parties_only(event.kind) || event.kind == kinds::DELETION;
         let is_early = created_at > unix_now();
@@ -339,17 +349,20 @@ impl IntakeSource {
         #[cfg(test)]
         let submitted = crate::tests::in_no_time(Box::pin(submitted));
         let (outcome, remark) = submitted.await;
+        let is_stored =
+            matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_) | Outcome::Duplicate);
         match (&self.context, &outcome, note, cost) {
             (Some(context), Outcome::Stored(_) | Outcome::AddedToTopic(_), _, Some(cost)) => {
                 context.record_stored(cost)
             }
-            (
-                Some(context),
-                Outcome::Stored(_) | Outcome::AddedToTopic(_) | Outcome::Duplicate,
-                Some(note),
-                _,
-            ) => context.add_note(note),
+            (Some(context), _, Some(note), _) if is_stored => context.add_note(note),
             _ => {}
+        }
+        if let Some(latest_posts) = &self.latest_posts
+            && is_followed_post
+            && is_stored
+        {
+            latest_posts.record(&self.url, pubkey, created_at.min(unix_now()));
         }
         self.taken.count(&outcome);
         (self.observer)(&outcome);

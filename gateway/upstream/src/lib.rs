@@ -31,6 +31,7 @@ mod key;
 pub mod one_time_sync;
 mod problems;
 mod publish;
+mod quota;
 mod refused_events;
 mod relay;
 mod relay_query;

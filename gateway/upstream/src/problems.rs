@@ -64,10 +64,11 @@ fn of_stream(report: &StreamReport, relays: &Relays) -> Vec<Problem> {
         problems.extend(refused(report).map(|problem| problem.severity(severity)));
     }
     if !is_following {
-        problems.extend(incomplete(report));
+        problems.extend(incomplete(report).or_else(|| look_back_limited(report)));
         problems.extend(lagging(report));
     } else if is_any_working {
         problems.extend(follow_list_missing(report));
+        problems.extend(look_back_limited(report));
     }
     problems
 }
@@ -176,6 +177,17 @@ fn incomplete(report: &StreamReport) -> Option<Problem> {
     let remedy = "fetch them with `sync` if the relay has NIP-77, and otherwise accept the gap";
     let dismiss = format!("problem dismiss stream_incomplete {}", argument(name));
     Some(problem(which).dismissible().remedy(remedy, dismiss))
+}
+
+fn look_back_limited(report: &StreamReport) -> Option<Problem> {
+    if !report.status.look_back_limited {
+        return None;
+    }
+    let name = &report.name;
+    let effect = format!("the stream {name} looks for no more late events today");
+    let remedy =
+        "it goes on tomorrow; to find them sooner, raise its rates.look_back_bytes_per_day";
+    Some(Problem::new(ProblemCode::StreamIncomplete, name, effect).remedy(remedy, show(name)))
 }
 
 fn lagging(report: &StreamReport) -> Option<Problem> {

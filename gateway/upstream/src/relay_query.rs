@@ -1,7 +1,7 @@
 //! Queries to a relay: filters, each with its own backfill cursor.
 
 use nostr_gateway_pipeline::{owners::MAX_FRESH_AGE_S, upstream_store::QueryPartId};
-use nostr_gateway_protocol::{Event, Filter, context, kinds, stream_filter};
+use nostr_gateway_protocol::{Event, Filter, PublicKey, context, kinds, stream_filter};
 use nostr_gateway_sys::clock::unix_now;
 use sha2::{Digest, Sha256};
 
@@ -10,14 +10,15 @@ use super::config::History;
 /// How far back deletion and vanish requests are fetched if the filter names no authors: a public relay has
 /// very many. What older requests deleted is no longer on that relay.
 const DELETION_LOOKBACK_S: u64 = 30 * 86_400;
-/// Makes the cursor of these requests differ from that of the query they belong to. Alone, it is the id of
-/// [`QueryPart::requests_for_context`].
-pub const OF_REQUESTS: QueryPartId = 0x7265_7175_6573_7473;
+/// Makes the cursor of these requests differ from that of the query they belong to.
+const OF_REQUESTS: QueryPartId = 0x7265_7175_6573_7473;
 
 /// All queries to one relay of a stream. They can change at any time, without a new connection.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RelayQuery {
     pub wanted: Vec<QueryPart>,
+    /// Queries whose events are not read here, but whose context is.
+    pub answered: Vec<QueryPart>,
     /// Maximum events per second; 0 is unlimited.
     pub events_per_s: u32,
 }
@@ -55,24 +56,26 @@ impl QueryPart {
         std::iter::once(events).chain(requests).collect()
     }
 
-    /// The requests that may delete context, from now on. Anyone can be its author.
-    pub fn requests_for_context() -> Self {
-        let filter =
-            Filter { kinds: Some(vec![kinds::DELETION, kinds::VANISH]), ..Filter::default() };
-        Self {
-            filter,
-            concerning: Some(Filter::default()),
-            history: History::None,
-            part: OF_REQUESTS,
-        }
-    }
-
     /// Whether its events can have context.
     pub fn has_posts(&self) -> bool {
         self.filter
             .kinds
             .as_ref()
             .is_none_or(|kinds| kinds.iter().any(|kind| context::has_context(*kind)))
+    }
+
+    /// Whether the event is certainly one of its own. Only the relay can tell that for a search.
+    fn selects(&self, event: &Event) -> bool {
+        self.concerning.is_none()
+            && self.filter.matches(event)
+            && self.filter.words().is_none()
+            && (kinds::is_request(event.kind)
+                || event.created_at.saturating_add(MAX_FRESH_AGE_S)
+                    >= self.history.since(unix_now()))
+    }
+
+    fn names_author(&self, author: &PublicKey) -> bool {
+        self.filter.authors.as_ref().is_some_and(|authors| authors.binary_search(author).is_ok())
     }
 
     /// Whether to accept an event that was received for this query.
@@ -86,21 +89,20 @@ impl QueryPart {
 }
 
 impl RelayQuery {
-    /// Whether the event is certainly one of the stream's own. Only the relay can tell that for a search.
+    /// Whether the event is certainly one of the stream's own.
     pub fn selects(&self, event: &Event) -> bool {
-        self.wanted.iter().any(|QueryPart { filter, concerning, history, .. }| {
-            concerning.is_none()
-                && filter.matches(event)
-                && filter.words().is_none()
-                && (kinds::is_request(event.kind)
-                    || event.created_at.saturating_add(MAX_FRESH_AGE_S)
-                        >= history.since(unix_now()))
-        })
+        self.wanted.iter().any(|wanted| wanted.selects(event))
     }
 
-    /// Whether a request may delete one of the stream's own events, even if that is not stored yet.
-    pub fn is_affected_by(&self, request: &Event) -> bool {
-        self.wanted.iter().any(|wanted| wanted.part != OF_REQUESTS && wanted.accepts(request))
+    /// Whether this relay is asked for the context of the event.
+    pub fn wants_context_of(&self, event: &Event) -> bool {
+        self.wanted.iter().chain(&self.answered).any(|query| query.selects(event))
+    }
+
+    /// Whether the relay is asked about this author by name.
+    pub fn names_author(&self, author: &PublicKey) -> bool {
+        let mut queries = self.wanted.iter().chain(&self.answered);
+        queries.any(|query| query.has_posts() && query.names_author(author))
     }
 
     /// Whether any query accepts the event.
@@ -139,7 +141,7 @@ mod tests {
         assert_eq!((wanted[0].filter.limit, wanted[0].history), (None, History::All));
         assert_eq!(wanted[1].history, History::Seconds(DELETION_LOOKBACK_S));
         assert_ne!(wanted[0].part, wanted[1].part);
-        let demand = RelayQuery { wanted, events_per_s: 0 };
+        let demand = RelayQuery { wanted, ..RelayQuery::default() };
         let author = Author::new(1);
         for (kind, tags, expected) in [
             (1, &[][..], true),

@@ -26,7 +26,7 @@ use super::{
     relay_status::RelayStatus,
     relays::{Access, RelayClientOptions, Relays},
 };
-use crate::context::{DailyQuota, StreamContext};
+use crate::{context::StreamContext, quota::DailyQuota};
 
 /// How often to retry when the secret store fails.
 const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -60,6 +60,7 @@ pub struct Stream {
     follow: Option<Arc<Follow>>,
     /// Events of its relays that the current rules refuse.
     refusals: Arc<RefusedEvents>,
+    look_back_quota: Arc<DailyQuota>,
     context: Option<Arc<StreamContext>>,
     state: Mutex<State>,
 }
@@ -102,6 +103,8 @@ pub struct StreamStatus {
     pub waiting: u64,
     pub lag_s: u64,
     pub relays: Vec<ConfiguredRelayStatus>,
+    /// Late events may be missing, because `rates.look_back_bytes_per_day` is reached.
+    pub look_back_limited: bool,
     /// `None` if the relays are configured.
     pub follow: Option<FollowStatus>,
 }
@@ -126,9 +129,10 @@ impl StreamStatus {
         self.relays.iter().filter(|relay| relay.down.connected_since.is_some()).count() as u64
     }
 
-    /// Whether relays are still being chosen, or one has neither sent everything nor shown a problem.
+    /// Whether relays are still being chosen or visited, or one has neither sent everything nor shown a problem.
     pub fn is_fetching(&self) -> bool {
-        let is_planning = self.follow.as_ref().is_some_and(|follow| follow.planning);
+        let is_planning =
+            self.follow.as_ref().is_some_and(|follow| follow.planning || follow.visits.pending > 0);
         let is_busy = |relay: &RelayStatus| !relay.is_complete() && relay.obstacle().is_none();
         is_planning
             || self.relays.is_empty()
@@ -164,6 +168,7 @@ impl StreamStatus {
             waiting: max(|up| up.waiting),
             lag_s: max(|up| up.lag_s),
             relays,
+            look_back_limited: false,
             follow: follow.map(Follow::status),
         }
     }
@@ -173,7 +178,7 @@ impl Stream {
     pub fn new(config: Arc<UpstreamConfig>, setup: &Arc<StreamSetup>) -> Arc<Self> {
         let follow = (!config.follow.is_empty()).then(Follow::new);
         let started_at = (*setup.reader.head().borrow(), unix_now());
-        let (refusals, state) = (Arc::new(RefusedEvents::new()), Mutex::default());
+        let look_back_quota = Arc::new(DailyQuota::of_look_back(&config, setup.store.clone()));
         let context = (config.context && config.direction.is_down())
             .then(|| StreamContext::new(&config, setup));
         Arc::new(Self {
@@ -181,9 +186,10 @@ impl Stream {
             setup: setup.clone(),
             started_at,
             follow,
-            refusals,
+            refusals: Arc::new(RefusedEvents::new()),
+            look_back_quota,
             context,
-            state,
+            state: Mutex::default(),
         })
     }
 
@@ -192,7 +198,8 @@ impl Stream {
     }
 
     pub fn status(&self) -> StreamStatus {
-        StreamStatus::of(&self.config, &self.state(), self.follow.as_deref())
+        let status = StreamStatus::of(&self.config, &self.state(), self.follow.as_deref());
+        StreamStatus { look_back_limited: self.look_back_quota.is_used_up(), ..status }
     }
 
     /// Records that a `sync` has fetched everything the relay has since this time.
@@ -277,10 +284,10 @@ impl Stream {
         };
         let open = {
             let (stream, tasks) = (self.clone(), tasks.clone());
-            move |url: &Arc<str>, demand, trust| {
+            move |url: &Arc<str>, demand, trust, has_context| {
                 let mut options = options.clone();
                 options.only_global = trust == Trust::Stranger;
-                relay(&stream, url.clone(), demand, options, &tasks)
+                relay(&stream, url.clone(), demand, options, has_context, &tasks)
             }
         };
         StartFollow {
@@ -288,6 +295,9 @@ impl Stream {
             rules,
             reader: setup.reader.clone(),
             follow_store: setup.follows.clone(),
+            store: setup.store.clone(),
+            moderation: setup.intake.moderation().clone(),
+            context: self.context.clone(),
             open: Box::new(open),
             tasks: tasks.clone(),
         }
@@ -303,12 +313,14 @@ impl Stream {
         // Never `None`: the configuration was checked.
         let url: Arc<str> = normal_url(url)?.into();
         let (demand, demanded) = watch::channel(demand(config));
-        let relay = relay(self, url.clone(), demanded, options.clone(), tasks);
+        let relay = relay(self, url.clone(), demanded, options.clone(), config.context, tasks);
         let up = config.direction.is_up().then(|| {
             let status = SharedUpStatus::default();
             let seen = relay.clone();
             let up = RelayPublisherConfig {
-                context: config.context.then(|| DailyQuota::new(config, &url, setup.store.clone())),
+                context: config
+                    .context
+                    .then(|| DailyQuota::of_context(config, &url, setup.store.clone())),
                 choice: Arc::new(PublishSelection::new(config, url, setup.private.clone())),
                 history: config.history_up(),
                 started_at: self.started_at,
@@ -342,12 +354,14 @@ impl ConfiguredRelay {
 
 /// Creates a relay of a stream. The caller runs it.
 fn relay(
-    Stream { config, setup, refusals, context, .. }: &Stream,
+    Stream { config, setup, follow, refusals, look_back_quota, context, .. }: &Stream,
     url: Arc<str>,
     demand: watch::Receiver<RelayQuery>,
     options: RelayClientOptions,
+    has_context: bool,
     tasks: &Tasks,
 ) -> Arc<UpstreamRelay> {
+    let context = if has_context { context.as_ref() } else { None };
     let access = Access {
         options,
         is_private: config.topics.iter().any(|topic| setup.private.contains(topic)),
@@ -357,13 +371,15 @@ fn relay(
         remote: setup.relays.get(&url),
         access,
         stream: config.name.as_str().into(),
-        context: context.as_ref().map(|context| context.add_relay(url.clone(), demand.clone())),
+        context: context.map(|context| context.add_relay(url.clone(), demand.clone())),
         url,
         topics: config.topics.clone(),
         local: config.local,
         demand,
         up: config.direction.is_up(),
         refusals: refusals.clone(),
+        look_back_quota: look_back_quota.clone(),
+        latest_posts: follow.as_ref().map(|follow| follow.latest_posts.clone()),
         private: setup.private.clone(),
         intake: setup.intake.clone(),
         reader: setup.reader.clone(),
@@ -378,11 +394,10 @@ fn demand(config: &UpstreamConfig) -> RelayQuery {
     // A relay may have hidden its history from a stream without `auth`.
     let has_own_cursor = config.auth && config.history_down() != History::None;
     let part = fingerprint(&config.filter) ^ if has_own_cursor { AUTHENTICATED } else { 0 };
-    let mut wanted = if config.direction.is_down() {
+    let wanted = if config.direction.is_down() {
         QueryPart::with_requests(&config.filter, config.history_down(), part)
     } else {
         Vec::new()
     };
-    wanted.extend((config.context && !wanted.is_empty()).then(QueryPart::requests_for_context));
-    RelayQuery { wanted, events_per_s: config.rates.down_events_per_s }
+    RelayQuery { wanted, answered: Vec::new(), events_per_s: config.rates.down_events_per_s }
 }

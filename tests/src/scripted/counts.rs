@@ -41,6 +41,8 @@ pub struct Counts {
     pub auth_failures: Vec<String>,
     /// Events sent to clients.
     pub events_sent: u64,
+    /// The text of these events.
+    pub event_bytes_sent: u64,
     /// Filters in all REQ messages.
     pub filters: u64,
     /// How often a limit, an outage or a needless NOTICE of its habits has affected a client.
@@ -48,6 +50,11 @@ pub struct Counts {
 }
 
 impl Counts {
+    pub(super) const fn record_sent(&mut self, json: &str) {
+        self.events_sent += 1;
+        self.event_bytes_sent += json.len() as u64;
+    }
+
     pub fn verb(&self, verb: &str) -> u64 {
         self.verbs.get(verb).copied().unwrap_or_default()
     }

@@ -6,6 +6,7 @@ mod accept;
 mod counts;
 mod events;
 mod habits;
+pub mod network;
 mod script;
 mod session;
 mod usage;

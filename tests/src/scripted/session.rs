@@ -165,7 +165,7 @@ impl Session {
     /// Sends an event for a subscription.
     async fn send_event(&mut self, name: &str, json: &str) -> Result<(), Disconnected> {
         self.send(Message::text(format!(r#"["EVENT","{name}",{json}]"#))).await?;
-        self.shared.counts.add(|counts| counts.events_sent += 1);
+        self.shared.counts.add(|counts| counts.record_sent(json));
         Ok(())
     }
 

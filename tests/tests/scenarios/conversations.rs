@@ -1,7 +1,8 @@
 //! Tests that a note travels with its conversation: into topics, to far members, and into the timeline.
 
 use nostr_gateway_tests::{
-    Gateway, RawClient, ScriptedRelay, events, poll_until, scripted::Script,
+    Gateway, RawClient, ScriptedRelay, events, poll_until,
+    scripted::{Document, Script},
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
@@ -126,7 +127,9 @@ async fn old_context_passes_members_and_their_answers_go_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_timeline_is_complete_local_and_follows_the_list() {
     let [owner, friend, newcomer, stranger] = [(); 4].map(|()| Keys::generate());
-    let start = || ScriptedRelay::start(Script::default());
+    // Three starts within seconds need more filters than a guest sends to an unknown program.
+    let document = || Document::Json(json!({"software": "strfry"}));
+    let start = || ScriptedRelay::start(Script { document: document(), ..Script::default() });
     let (index, own, theirs) = tokio::join!(start(), start(), start());
     let old = |keys: &Keys, kind, tag: &[&str]| {
         events::event(keys, kind, "", &[tag], events::now() - OLD_S)

@@ -173,17 +173,18 @@ async fn a_timeline_is_read_from_the_relays_of_its_authors() {
     assert!(shown.stdout.contains("4 authors, 4 with a relay list"), "{}", shown.stdout);
 }
 
-/// With `max_relays = 1` the relay with more authors is used, and the other one is listed as not opened. The
+/// With `max_relays = 1` the relay with more authors stays open, and the other one is only visited. The
 /// user's other machine gets everything through the topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn relays_with_too_few_authors_are_replaced_by_the_fallback() {
     let [me, ann, bob, cat] = [(); 4].map(|()| Person::new());
     let then = events::now() - 1_000;
     let lists = ReferenceRelay::start(&[]).await;
-    let notes = [me.note("mine"), ann.note("a"), bob.note("b"), cat.note("c")];
+    let notes =
+        [me.note("mine"), ann.note("a"), bob.note("b"), cat.note("c"), cat.note("at the visit")];
     let big = ReferenceRelay::start(&notes[..3]).await;
-    let rare = ReferenceRelay::start(&[cat.note("where nobody asks")]).await;
-    let fallback = ReferenceRelay::start(&notes[3..]).await;
+    let fallback = ReferenceRelay::start(&notes[3..4]).await;
+    let rare = ReferenceRelay::start(&notes[4..]).await;
     for event in [
         me.follows(&[&ann, &bob, &cat], then),
         me.writes_to(&[&big.url()], then),

@@ -107,6 +107,14 @@ impl Placing<'_> {
             {
                 Authority::ShareLocal
             }
+            // Clients send a new note to all relays at once, and a stream may bring it back first.
+            (Origin::Client { .. }, Target::Routed(rule))
+                if present.audience == Audience::Local(LocalReason::Fetched)
+                    && rule.local.is_none()
+                    && rule.is_fresh =>
+            {
+                Authority::ShareCopy
+            }
             (Origin::Client { .. }, _) => Authority::None,
         }
     }

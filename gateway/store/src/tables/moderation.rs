@@ -15,6 +15,9 @@ use crate::{
     memory::topic_versions::ChangeTracker,
 };
 
+/// Streams find the events of older ones when they next read their whole history.
+const MAX_LIFTED_BANS: i64 = 1_000;
+
 /// The table `moderation` of `gateway.db`.
 pub struct ModerationTable(pub(super) SmallTables);
 
@@ -55,6 +58,9 @@ fn apply(
         let sql = "DELETE FROM moderation WHERE list = ?1 AND item = ?2";
         let deleted = connection.execute(sql, (list.name(), item))?;
         changes_access |= deleted > 0 && *list == RuleList::AllowedPubkeys;
+        if deleted > 0 && list.bans_events() {
+            record_lifted_ban(connection, *list, item)?;
+        }
         rows += deleted;
     }
     for (list, item, text) in &change.put {
@@ -66,6 +72,13 @@ fn apply(
         access::add_version(connection)?;
     }
     Ok(rows)
+}
+
+fn record_lifted_ban(connection: &Connection, list: RuleList, item: &str) -> rusqlite::Result<()> {
+    let sql = "INSERT INTO lifted_bans (list, item) VALUES (?1, ?2)";
+    connection.execute(sql, (list.name(), item))?;
+    let sql = "DELETE FROM lifted_bans WHERE number <= last_insert_rowid() - ?1";
+    connection.execute(sql, [MAX_LIFTED_BANS]).map(drop)
 }
 
 /// Records in the table `gone` that a change of rules deletes.

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Span, StoreError,
+    moderation::RuleList,
     upstream_store::{
-        DroppedEvent, MAX_CURSORS, MAX_DROPPED, MAX_REASON, MAX_SPANS, PublishCursor, QueryPartId,
-        Receipt, SavedLimit, StreamRelay, UpstreamStore,
+        DroppedEvent, LiftedBan, MAX_CURSORS, MAX_DROPPED, MAX_REASON, MAX_SPANS, PublishCursor,
+        QueryPartId, Receipt, SavedLimit, StreamRelay, UpstreamStore,
     },
 };
-use nostr_gateway_protocol::EventId;
+use nostr_gateway_protocol::{EventId, PublicKey};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{SmallTables, number, read_failed};
@@ -44,6 +45,12 @@ impl UpstreamTables {
                  VALUES (?1, ?2, ?3, ?4, ?5)",
                 (&*of.stream, &*of.url, part.cast_signed(), blob(&complete), now),
             )?;
+            // Counting is much faster than sorting, and a timeline saves hundreds of cursors in turn.
+            let count: i64 =
+                connection.query_row("SELECT count(*) FROM upstream_down", [], |row| row.get(0))?;
+            if count <= number(MAX_CURSORS) {
+                return Ok(1);
+            }
             connection.execute(
                 "DELETE FROM upstream_down WHERE (stream, url, part) IN (SELECT stream, url, part \
                  FROM upstream_down ORDER BY written_at > unixepoch(), written_at DESC, \
@@ -159,6 +166,24 @@ impl UpstreamTables {
         saved.await.map(drop)
     }
 
+    async fn read_lifted_bans(&self, after: u64) -> Result<Vec<(u64, LiftedBan)>, StoreError> {
+        let query = sqlx::query_as(
+            "SELECT number, list, item FROM lifted_bans WHERE number > ?1 ORDER BY number",
+        )
+        .bind(number(after));
+        let rows: Vec<(i64, String, String)> =
+            query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
+        let bans = rows.into_iter().filter_map(|(number, list, item)| {
+            let ban = if list == RuleList::BannedPubkeys.name() {
+                LiftedBan::Author(PublicKey::parse(&item)?)
+            } else {
+                LiftedBan::Event(EventId::parse(&item)?)
+            };
+            Some((number.cast_unsigned(), ban))
+        });
+        Ok(bans.collect())
+    }
+
     async fn read_paused(&self) -> Result<Vec<(String, u64)>, StoreError> {
         let query = sqlx::query_as("SELECT stream, since FROM upstream_paused ORDER BY stream");
         let rows: Vec<(String, i64)> =
@@ -261,6 +286,10 @@ impl UpstreamStore for UpstreamTables {
                 |row| row.get::<_, i64>(0).map(|sum| sum as usize),
             )
         }))
+    }
+
+    fn lifted_bans(&self, after: u64) -> BoxFuture<'_, Result<Vec<(u64, LiftedBan)>, StoreError>> {
+        Box::pin(self.read_lifted_bans(after))
     }
 
     fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>> {

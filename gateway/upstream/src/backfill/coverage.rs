@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use crate::intake::IntakeResult;
 
-/// Events may reach a relay this long after they were created, in seconds. The end of each complete span is
-/// therefore requested again.
+/// The end of each complete span is requested again by every backfill, in seconds. `look_back.rs` finds events
+/// that are later than this.
 pub(super) const OVERLAP: u64 = 15 * 60;
 /// Spans that are saved. One slot is left for the start of the oldest one.
 const MAX_SAVED_SPANS: usize = MAX_SPANS - 1;
@@ -212,7 +212,7 @@ const fn is_empty(span: Span) -> bool {
 }
 
 /// Adds a span, and merges those that touch.
-fn add(spans: &mut Vec<Span>, new: Span) {
+pub(super) fn add(spans: &mut Vec<Span>, new: Span) {
     let mut new = new;
     spans.retain(|span| {
         let apart =

@@ -7,6 +7,7 @@
 mod coverage;
 mod fetch;
 mod listing;
+mod look_back;
 mod pager;
 mod paging;
 mod plan;
@@ -31,6 +32,8 @@ use tokio::{sync::Mutex as AsyncMutex, time::Instant};
 pub(super) use coverage::{Coverage, Pending};
 pub(super) use fetch::{Delivery, request_ids};
 pub(super) use listing::Listing;
+pub(super) use look_back::LOOK_BACK_S;
+use look_back::LookBack;
 pub(super) use pager::Pager;
 pub(super) use probes::MIN_CAP;
 pub(super) use query::Reply;
@@ -40,6 +43,7 @@ use reconcile::{Purpose, ReconcileOutcome};
 use super::{
     config::History,
     intake::{IntakeBatch, IntakeResult, IntakeSource},
+    quota::DailyQuota,
     relay_query::QueryPart,
     relay_status::RelayStatusTracker,
     relays::{Cause, Connection, NegError, RelayClientError},
@@ -62,7 +66,7 @@ pub(super) enum BackfillError {
     Misbehaved(String),
     #[error("could not store {0} of the events; see the log")]
     NotTaken(usize),
-    #[error("{}", crate::context::DailyQuota::REACHED)]
+    #[error("{}", DailyQuota::REACHED)]
     OverQuota,
     #[error("NIP-77 reconciliation failed: {0}")]
     Compare(String),
@@ -96,6 +100,9 @@ pub(super) struct BackfillState {
     pub reader: Arc<dyn EventReader>,
     coverages: Mutex<HashMap<QueryPartId, Arc<AsyncMutex<Coverage>>>>,
     reconciled: Mutex<Reconciled>,
+    look_backs: Mutex<HashMap<QueryPartId, LookBack>>,
+    /// Shared by the relays of the stream.
+    pub look_back_quota: Arc<DailyQuota>,
 }
 
 #[derive(Default)]
@@ -111,8 +118,17 @@ impl BackfillState {
         key: StreamRelay,
         store: Arc<dyn UpstreamStore>,
         reader: Arc<dyn EventReader>,
+        look_back_quota: Arc<DailyQuota>,
     ) -> Self {
-        Self { key, store, reader, coverages: Mutex::default(), reconciled: Mutex::default() }
+        Self {
+            key,
+            store,
+            reader,
+            coverages: Mutex::default(),
+            reconciled: Mutex::default(),
+            look_backs: Mutex::default(),
+            look_back_quota,
+        }
     }
 
     /// The coverage of a query, loaded from the store on first use.
@@ -135,6 +151,7 @@ impl BackfillState {
         let is_wanted = |part: &QueryPartId| wanted.iter().any(|wanted| wanted.part == *part);
         self.coverages().retain(|part, _| is_wanted(part));
         self.reconciled().whole.retain(|part, _| is_wanted(part));
+        self.look_backs.lock().retain(|part, _| is_wanted(part));
     }
 
     fn coverages(
@@ -172,7 +189,7 @@ impl<'a> Backfill<'a> {
         let Some(since) = self.since(wanted, &coverage).await else { return Ok(()) };
         let outcome = self.try_reconcile(wanted, since, &coverage, Purpose::Backfill).await?;
         if matches!(outcome, ReconcileOutcome::Complete) {
-            return Ok(());
+            return Ok(self.backfill.cancel_look_back(wanted.part).await?);
         }
         let mut cut_seconds = BTreeSet::new();
         let mut result = self.pages(wanted, since, &coverage, &mut cut_seconds).await;
@@ -224,7 +241,9 @@ impl<'a> Backfill<'a> {
     ) -> Result<ReconcileOutcome, BackfillError> {
         let is_simple = wanted.concerning.is_none() && wanted.filter.search.is_none();
         // Relays must learn nothing about a private topic or local events, not even their ids.
+        // With `follow`, only the events that a relay sends show whose posts it has.
         let is_possible = is_simple
+            && self.source.latest_posts.is_none()
             && self.source.is_public()
             && self.source.target != Target::FETCHED
             && self.client.announced().negentropy

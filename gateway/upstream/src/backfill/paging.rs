@@ -27,10 +27,14 @@ impl Backfill<'_> {
         let mut failed = Failed::default();
         for gap in missing {
             let started_at = unix_now();
+            let look_back = self.look_back_before(wanted, gap).await?;
+            let missing_from = gap.from;
+            let gap = Span { from: look_back.map_or(gap.from, |span| span.from.max(since)), ..gap };
             let mut pager = GapPager {
                 with: self,
                 wanted,
                 gap,
+                missing_from,
                 coverage,
                 intake_batch: self.intake_batch(),
                 pending: Pending::default(),
@@ -48,6 +52,9 @@ impl Backfill<'_> {
             coverage.cut(&failed.times());
             coverage.cut(cut_seconds);
             coverage.save(&*self.backfill.store).await;
+            if let Some(span) = look_back {
+                self.finish_look_back(wanted, span).await?;
+            }
         }
         failed.check_empty()
     }
@@ -58,6 +65,8 @@ struct GapPager<'r, 'a> {
     with: &'r Backfill<'a>,
     wanted: &'r QueryPart,
     gap: Span,
+    /// Older events of the gap count as looking back.
+    missing_from: u64,
     coverage: &'r AsyncMutex<Coverage>,
     intake_batch: IntakeBatch<'a>,
     pending: Pending,
@@ -76,6 +85,9 @@ impl GapPager<'_, '_> {
         loop {
             let mark = self.pending.open();
             let takes = |event: &Event| {
+                if event.created_at < self.missing_from {
+                    self.with.backfill.look_back_quota.charge(event.json().len() as u64);
+                }
                 let takes = self.wanted.accepts(event);
                 if takes {
                     self.pending.sent(mark);

@@ -15,7 +15,7 @@ use nostr_gateway_protocol::{
 };
 
 use super::{
-    RelayContext,
+    RelayContext, people,
     session::{Failure, Session},
 };
 use crate::{backfill::BackfillError, intake::IntakeBatch};
@@ -66,10 +66,14 @@ impl Session<'_> {
     ) -> Result<BTreeSet<PublicKey>, BackfillError> {
         let (stream, source) = (&self.context.stream, &self.relay.source);
         let wants_of = |event: &Event| Vec::from_iter(Want::met_by(event).filter(&is_wanted));
+        // `IntakeSource::submit` drops a deletion request whose target is not stored.
+        let is_wanted_request = |event: &Event| {
+            kinds::is_request(event.kind) && people::wants_of(event.pubkey).iter().any(&is_wanted)
+        };
         events.retain(|event| {
             kinds::barred_for_good(event).is_none()
                 && !kinds::is_personal(event.kind)
-                && !wants_of(event).is_empty()
+                && (!wants_of(event).is_empty() || is_wanted_request(event))
         });
         events.iter().for_each(|event| source.seen.insert(&event.id));
         let ids = Vec::from_iter(events.iter().map(|event| Want::Event(Reference::Id(event.id))));

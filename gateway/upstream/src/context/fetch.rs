@@ -14,7 +14,11 @@ use nostr_gateway_protocol::{
     references::Reference,
 };
 
-use super::session::{Failure, Session};
+use super::{
+    note::person_of,
+    people,
+    session::{BYTES_PER_VALUE, Failure, Session},
+};
 use crate::{
     backfill::{BackfillError, MIN_CAP, Pager, Reply},
     relays::{Answer, Cause, Fetched, Priority},
@@ -90,10 +94,36 @@ impl Session<'_> {
                 rest = &rest[batch.len()..];
             }
         }
-        if since.is_none() && !stream.config.follow.is_empty() && self.relay.source.is_public() {
-            stream.forward(&self.context.url, self.missing(wants).await?);
+        if since.is_none() && stream.is_following() && self.relay.source.is_public() {
+            wants.retain(|want| person_of(want).is_some());
+            stream.discover(self.missing(wants).await?);
         }
         Ok(authors)
+    }
+
+    /// Requests the new profiles and requests of these people.
+    pub async fn fetch_changes(
+        &self,
+        people: &[PublicKey],
+        since: u64,
+        priority: Priority,
+    ) -> Result<(), BackfillError> {
+        let span = Span { from: since, until: u64::MAX };
+        for people in people.chunks(self.max_values()) {
+            let mut wants = Vec::from_iter(people.iter().copied().flat_map(people::wants_of));
+            wants.sort_unstable();
+            for filter in self.client.fit(&people::changes_of(people, None)) {
+                let mut received = Received::default();
+                let pager = Pager::new(self.client, &filter, span);
+                let paged = self.read_pages(pager, usize::MAX, priority, &mut received).await;
+                self.admit_received(received, &wants).await?;
+                match paged {
+                    Err(BackfillError::Unanswered(cause)) => self.unanswered(cause)?,
+                    paged => paged?,
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the most events of one filter, and whether the relay may have more.
@@ -165,7 +195,7 @@ impl Session<'_> {
                 let filter = Filter { kinds: Some(vec![*kind]), ..filter.clone() };
                 let mut received = Received::default();
                 let pager = Pager::new(self.client, &filter, span);
-                let paged = self.read_pages(pager, priority, &mut received).await;
+                let paged = self.read_pages(pager, MAX_ANSWERS, priority, &mut received).await;
                 authors.extend(self.admit_received(received, wants).await?);
                 match paged {
                     Err(BackfillError::Unanswered(cause)) => self.unanswered(cause)?,
@@ -176,10 +206,11 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Reads pages until there are no more, or as many events as count as context.
+    /// Reads pages until there are no more, or `max_events` have come.
     async fn read_pages(
         &self,
         mut pager: Pager<'_>,
+        max_events: usize,
         priority: Priority,
         received: &mut Received,
     ) -> Result<(), BackfillError> {
@@ -195,7 +226,7 @@ impl Session<'_> {
             let page = pager.advance(&Reply { answer, mismatched: fetch.mismatched() })?;
             let count = received.events.len();
             let is_too_short_to_be_cut = count < MIN_CAP as usize && page.problem.is_none();
-            let is_enough = count >= MAX_ANSWERS || received.bytes > MAX_ANSWER_BYTES;
+            let is_enough = count >= max_events || received.bytes > MAX_ANSWER_BYTES;
             if page.is_last || is_too_short_to_be_cut || is_enough {
                 break;
             }
@@ -208,6 +239,8 @@ impl Session<'_> {
         received: Received,
         wants: &[Want],
     ) -> Result<BTreeSet<PublicKey>, BackfillError> {
+        let bytes = received.bytes + wants.len() * BYTES_PER_VALUE;
+        self.transferred.fetch_add(bytes as u64, Ordering::Relaxed);
         // Otherwise long events that name thousands of notes could cause downloads without end.
         self.context.stream.quota.charge(received.bytes.saturating_sub(MAX_ANSWER_BYTES) as u64);
         self.admit(received.events, |want| wants.binary_search(want).is_ok()).await

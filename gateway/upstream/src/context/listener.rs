@@ -6,7 +6,7 @@ use nostr_gateway_protocol::{Event, Filter, context::Want};
 use nostr_gateway_sys::backoff::doubled;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Note, session::Session};
+use super::{Note, live::OVERLAP_EVENTS, session::Session};
 use crate::{
     backfill::BackfillError,
     relays::{Cause, Diagnosis, Reply, Subscription},
@@ -17,11 +17,15 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(900);
 /// After so many refusals in a row, context is polled until the relay accepts the subscriptions.
 const POLL_AFTER: u32 = 3;
+/// The subscriptions that a relay is assumed to allow, until it shows a limit.
+const USUAL_SUBSCRIPTIONS: usize = 8;
 
 struct Open {
     filters: Vec<Filter>,
     subscription: Subscription,
     is_live: bool,
+    /// It stays open only until its successors are live.
+    is_replaced: bool,
     /// Why it has ended.
     refusal: Option<Cause>,
 }
@@ -82,6 +86,9 @@ impl Listener<'_, '_> {
                 self.handle_deadlines().await?;
             }
         }
+        if self.open.iter().all(|open| open.is_live || open.is_replaced) {
+            self.open.retain(|open| !open.is_replaced);
+        }
         if let Some(at) = self.open.iter().position(|open| open.refusal.is_some()) {
             self.handle_refusal(at).await?;
         } else if self.refusals > 0
@@ -89,6 +96,7 @@ impl Listener<'_, '_> {
             && self.open.iter().all(|open| open.is_live)
         {
             self.refusals = 0;
+            self.session.subscribed.send_replace(self.session.watched.lock().version);
             self.session.context.add(|pending| pending.has_gap = true);
         }
         Ok(())
@@ -118,12 +126,40 @@ impl Listener<'_, '_> {
             return Ok(());
         }
         let must_rebuild = std::mem::take(&mut self.must_rebuild);
-        let mut wanted = self.session.subscriptions(&mut self.large, must_rebuild);
-        self.open.retain(|open| wanted.contains(&open.filters));
+        let version = self.session.watched.lock().version;
+        let wanted = self.session.subscriptions(&mut self.large, must_rebuild);
+        self.subscribe(wanted).await?;
+        if self.refusals == 0 {
+            self.session.subscribed.send_replace(version);
+        }
+        Ok(())
+    }
+
+    /// Opens the missing subscriptions, and ends the others: afterwards, if the relay has room for both.
+    async fn subscribe(&mut self, mut wanted: Vec<Vec<Filter>>) -> Result<(), BackfillError> {
+        let client = self.session.client;
+        for open in &mut self.open {
+            open.is_replaced = !wanted.contains(&open.filters);
+        }
         wanted.retain(|filters| self.open.iter().all(|open| open.filters != *filters));
+        let max = client.limits().subscriptions.unwrap_or(USUAL_SUBSCRIPTIONS);
+        // One stays free for short requests.
+        let has_room = self.open.len() + wanted.len() < max && self.refusals == 0;
+        if !has_room {
+            self.open.retain(|open| !open.is_replaced);
+        }
+        // Without a gap, stored events are not needed. Some relays send no EOSE for a limit of 0.
+        let limit = Some(if has_room { 1 } else { OVERLAP_EVENTS });
         for filters in wanted {
-            let subscription = self.session.client.subscribe(filters.clone()).await?;
-            self.open.push(Open { filters, subscription, is_live: false, refusal: None });
+            let limited = filters.iter().map(|filter| Filter { limit, ..filter.clone() });
+            let subscription = client.subscribe(limited.collect()).await?;
+            self.open.push(Open {
+                filters,
+                subscription,
+                is_live: false,
+                is_replaced: false,
+                refusal: None,
+            });
         }
         Ok(())
     }
@@ -131,8 +167,10 @@ impl Listener<'_, '_> {
     async fn handle_refusal(&mut self, at: usize) -> Result<(), BackfillError> {
         let Session { client, context, .. } = self.session;
         let Open { subscription, is_live, refusal, .. } = self.open.swap_remove(at);
+        // Requests need not wait for the next attempt: a pass fills the gap afterwards.
+        self.session.subscribed.send_replace(u64::MAX);
         // Those that have ended together count once.
-        self.open.retain(|open| open.refusal.is_none());
+        self.open.retain(|open| open.refusal.is_none() && !open.is_replaced);
         if let Some(cause @ (Cause::Closed(_) | Cause::Notice(_))) = refusal.filter(|_| !is_live) {
             let mut diagnosing = std::pin::pin!(client.diagnose(subscription, cause));
             let diagnosis = loop {

@@ -4,18 +4,21 @@
 //! New notes have a small subscription of their own, so that the large ones are rarely sent again.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeSet, HashSet, VecDeque},
     time::Duration,
 };
 
 use nostr_gateway_protocol::{
     Filter, PublicKey,
     context::{self, ANSWER_KINDS, PROFILE_KINDS, Want},
+    kinds::VANISH,
     references::Reference,
 };
 use nostr_gateway_sys::clock::unix_now;
+use tokio::time::timeout;
 
-use super::{LIVE_S, Note, session::Session};
+use super::{Note, note::person_of, people::changes_of, session::Session};
+use crate::backfill::LOOK_BACK_S;
 
 /// Wants of one relay: in all, in the subscription for new notes, and named in filters. A stream that follows
 /// people names fewer, because it has many relays.
@@ -23,8 +26,12 @@ const MAX_WATCHED: usize = 1_000_000;
 const MAX_FRESH: usize = 100;
 const MAX_NAMED: usize = 8_000;
 const MAX_NAMED_IF_FOLLOWING: usize = 500;
+/// The latest authors of context, whose changes are live if the notes are not named.
+const MAX_PEOPLE: usize = 700;
 /// Stored events for each filter. They cover the moment in which a subscription is replaced.
-const OVERLAP_EVENTS: u64 = 20;
+pub(super) const OVERLAP_EVENTS: u64 = 20;
+/// How long requests wait for the subscriptions of their notes.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Without subscriptions: the shortest time between two passes, and the wants for each further second.
 const MIN_POLL_INTERVAL_S: usize = 15;
 const POLLED_PER_S: usize = 20;
@@ -38,12 +45,22 @@ pub(super) struct Watched {
     /// Those that the large subscriptions lack, until there are too many.
     fresh: Vec<Want>,
     authors: BTreeSet<PublicKey>,
+    /// Oldest first.
+    people: VecDeque<PublicKey>,
+    /// Each new subscription would bring an old profile again, from each of many relays.
+    people_since: Option<u64>,
     is_following: bool,
+    /// With `follow`: the authors that the large subscriptions name, whose new notes need no other.
+    subscribed_authors: BTreeSet<PublicKey>,
+    /// Counts the changes that need another subscription.
+    pub version: u64,
 }
 
 impl Watched {
     pub fn new(is_following: bool) -> Self {
-        Self { is_following, ..Self::default() }
+        let people_since =
+            if is_following { Some(unix_now().saturating_sub(LOOK_BACK_S)) } else { None };
+        Self { is_following, people_since, ..Self::default() }
     }
 
     pub fn contains(&self, want: &Want) -> bool {
@@ -52,6 +69,7 @@ impl Watched {
 
     fn add(&mut self, Note { author, wants, .. }: Note) {
         let max_named = if self.is_following { MAX_NAMED_IF_FOLLOWING } else { MAX_NAMED };
+        let has_author = self.subscribed_authors.contains(&author);
         for want in wants {
             if matches!(want, Want::Event(Reference::Id(_)))
                 || self.keys.len() == MAX_WATCHED
@@ -62,7 +80,20 @@ impl Watched {
             if matches!(want, Want::Answers(_)) && self.authors.len() < MAX_NAMED {
                 self.authors.insert(author);
             }
-            self.fresh.extend((self.fresh.len() <= MAX_FRESH).then(|| want.clone()));
+            if let Some(person) = person_of(&want)
+                && self.people.back() != Some(&person)
+            {
+                if self.people.len() == MAX_PEOPLE {
+                    self.people.pop_front();
+                }
+                self.people.push_back(person);
+            }
+            if !(has_author && matches!(want, Want::Answers(_))) {
+                self.version += 1;
+                if self.fresh.len() <= MAX_FRESH {
+                    self.fresh.push(want.clone());
+                }
+            }
             if self.keys.len() <= max_named {
                 self.named.push(want)
             } else {
@@ -73,15 +104,24 @@ impl Watched {
 }
 
 impl Session<'_> {
-    /// Subscribes to the context of those notes that are recent. Returns whether there are any.
-    pub fn watch(&self, mut notes: Vec<Note>) -> bool {
-        notes.retain(|note| note.created_at.saturating_add(LIVE_S) >= unix_now());
-        let (mut watched, has_recent) = (self.watched.lock(), !notes.is_empty());
-        notes.into_iter().for_each(|note| watched.add(note));
-        if has_recent {
-            self.watched_changed.notify_one();
+    /// Subscribes to the context of those notes that are recent. Returns when that is sent, so that a request
+    /// afterwards leaves no gap.
+    pub async fn watch(&self, notes: Vec<Note>) {
+        let version = {
+            let mut watched = self.watched.lock();
+            let before = watched.version;
+            notes.into_iter().filter(Note::is_recent).for_each(|note| watched.add(note));
+            if watched.version == before {
+                return;
+            }
+            watched.version
+        };
+        self.watched_changed.notify_one();
+        if !self.is_shared {
+            let mut subscribed = self.subscribed.subscribe();
+            // Otherwise the listener reports the gap.
+            let _ = timeout(SUBSCRIBE_TIMEOUT, subscribed.wait_for(|sent| *sent >= version)).await;
         }
-        has_recent
     }
 
     /// `None` if the context is live.
@@ -99,8 +139,17 @@ impl Session<'_> {
     ) -> Vec<Vec<Filter>> {
         let (max_values, max_subscriptions) = (self.max_values(), self.max_subscriptions());
         let mut watched = self.watched.lock();
-        let by_note =
-            |wants: &[Want]| Vec::from_iter(wants.chunks(max_values).flat_map(context::filters));
+        let since = watched.people_since;
+        let by_person = |people: &[PublicKey]| {
+            Vec::from_iter(people.chunks(max_values).map(|people| changes_of(people, since)))
+        };
+        let by_note = |wants: &[Want]| {
+            let people = Vec::from_iter(BTreeSet::from_iter(wants.iter().filter_map(person_of)));
+            let wants =
+                Vec::from_iter(wants.iter().filter(|want| person_of(want).is_none()).cloned());
+            let filters = wants.chunks(max_values).flat_map(context::filters);
+            Vec::from_iter(filters.chain(by_person(&people)))
+        };
         let room = max_subscriptions.saturating_sub(1).max(1).min(max_subscriptions);
         if !is_rebuilt
             && watched.fresh.len() <= MAX_FRESH
@@ -110,30 +159,31 @@ impl Session<'_> {
             return [large.clone(), fresh].concat();
         }
         watched.fresh.clear();
-        let by_author = |authors: &[PublicKey]| {
-            let profiles = Filter {
-                kinds: Some(PROFILE_KINDS.into()),
-                authors: Some(authors.into()),
-                ..Filter::default()
-            };
-            let keys = authors.iter().map(ToString::to_string).collect();
-            context::answers_by(b'p', keys).into_iter().chain([profiles])
-        };
-        let authors = Vec::from_iter(watched.authors.iter().copied());
-        let kinds = BTreeSet::from_iter(ANSWER_KINDS.into_iter().chain(PROFILE_KINDS));
+        let authors = Vec::from_iter(watched.authors.iter().map(ToString::to_string));
+        let mut by_author = Vec::new();
+        if (1..MAX_NAMED).contains(&authors.len()) {
+            let answers = |keys: &[String]| context::answers_by(b'p', keys.into());
+            by_author.extend(authors.chunks(max_values).flat_map(answers));
+        }
+        let mut with_people = by_author.clone();
+        if !with_people.is_empty() {
+            with_people.extend(by_person(watched.people.make_contiguous()));
+        }
+        let kinds =
+            BTreeSet::from_iter(ANSWER_KINDS.into_iter().chain(PROFILE_KINDS).chain([VANISH]));
         let by_kind = Filter { kinds: Some(Vec::from_iter(kinds)), ..Filter::default() };
-        let choices = [
-            by_note(&watched.named),
-            authors
-                .chunks(max_values)
-                .filter(|_| authors.len() < MAX_NAMED)
-                .flat_map(by_author)
-                .collect(),
-            // All that is written on dozens of relays would be too much.
-            Vec::from_iter((!watched.is_following).then_some(by_kind)),
-        ];
-        let mut choices = choices.into_iter().filter(|filters| !filters.is_empty());
-        *large = choices.find_map(|filters| self.fit(filters, room)).unwrap_or_default();
+        // All that is written on dozens of relays would be too much.
+        let last_choice = if watched.is_following { by_author } else { vec![by_kind] };
+        let fit =
+            |filters: Vec<Filter>| if filters.is_empty() { None } else { self.fit(filters, room) };
+        let named = fit(by_note(&watched.named));
+        watched.subscribed_authors = if watched.is_following && named.is_none() {
+            watched.authors.clone()
+        } else {
+            BTreeSet::new()
+        };
+        *large =
+            named.or_else(|| fit(with_people)).or_else(|| fit(last_choice)).unwrap_or_default();
         self.context.status.lock().polling = large.is_empty();
         self.context.wake.notify_one();
         large.clone()

@@ -1,52 +1,49 @@
 //! Brings the context of a stream's events: see [`nostr_gateway_protocol::context`].
 //!
-//! Each relay has a second connection for it, so that a refused request never costs the stream its own events.
+//! Each open relay has a second connection for it, so that a refused request never costs the stream its own events.
 //! If the relay allows none, context is polled on that of the stream.
 //! A [`Session`](session::Session) on that connection takes new notes from the [`RelayContext`], and stored ones
 //! from a [`Pass`](pass::Pass). It requests their context (`fetch.rs`), subscribes to that of the last week
-//! (`live.rs`, `listener.rs`), and submits what the limits allow (`admission.rs`).
+//! (`live.rs`, `listener.rs`), and submits what the limits allow (`admission.rs`). A named event that the relay
+//! lacks becomes a [`Lead`], which a stream with `follow` looks up elsewhere.
 
 mod admission;
+mod checkpoint;
 mod fetch;
 mod late_notes;
 mod listener;
 mod live;
+mod note;
 mod pass;
-mod quota;
+mod passes;
+mod people;
 mod session;
+mod stream;
 mod supervisor;
 
 use std::{
     collections::{BTreeSet, HashSet},
     mem,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
-use nostr_gateway_pipeline::{
-    Audience, EventReader, LogEntry, LogTail, PrivateTopics, StoreError, origin::is_from_relay,
-    upstream_store::QueryPartId,
-};
-use nostr_gateway_protocol::{
-    Event, PublicKey,
-    context::{self, Want},
-    normal_url,
-    references::Reference,
-};
-use nostr_gateway_sys::recent_set::RecentSet;
+use nostr_gateway_pipeline::{StoreError, upstream_store::QueryPartId};
+use nostr_gateway_protocol::{Event, context::Want};
 use parking_lot::Mutex;
-pub use quota::DailyQuota;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
+pub use note::{Lead, Note};
+use passes::Passed;
+pub use stream::StreamContext;
+
 use crate::{
-    StreamSetup, UpstreamConfig,
     publish::{AnswerSelection, PublishSelection},
-    relay_query::{QueryPart, RelayQuery},
+    relay_query::RelayQuery,
 };
 
 /// Notes of this age get their context live.
@@ -55,9 +52,6 @@ const LIVE_S: u64 = 7 * 86_400;
 const MAX_PENDING: usize = 2_000;
 /// Refused wants of one relay that are requested again when the rules change.
 const MAX_REFUSED: usize = 10_000;
-/// Wants that are not passed to the other relays again, and for how long.
-const MAX_FORWARDED: usize = 50_000;
-const FORWARDED_TTL: Duration = Duration::from_secs(86_400);
 const REFUSED_VALUES: &str =
     "the relay refuses requests for some notes or addresses; the rest is read";
 
@@ -75,134 +69,6 @@ pub struct ContextStatus {
     pub problem: Option<String>,
 }
 
-/// An event whose context is wanted.
-#[derive(Clone)]
-pub struct Note {
-    author: PublicKey,
-    created_at: u64,
-    wants: Vec<Want>,
-}
-
-impl Note {
-    fn of_profile(author: PublicKey) -> Self {
-        Self {
-            author,
-            created_at: u64::MAX,
-            wants: context::profile(author).map(Want::Event).into(),
-        }
-    }
-
-    /// A member's reply brings only its own answers.
-    fn of_reply(event: &Event) -> Self {
-        Self { wants: vec![Want::Answers(Reference::Id(event.id))], ..Self::of(event) }
-    }
-
-    pub fn of(event: &Event) -> Self {
-        Self { author: event.pubkey, created_at: event.created_at, wants: Want::all_of(event) }
-    }
-}
-
-/// What the relays of a stream share.
-pub struct StreamContext {
-    config: Arc<UpstreamConfig>,
-    reader: Arc<dyn EventReader>,
-    quota: DailyQuota,
-    private: PrivateTopics,
-    /// Held from the check of the limits to the commit, so that relays cannot exceed them together.
-    admitting: tokio::sync::Mutex<()>,
-    relays: Mutex<Vec<Weak<RelayContext>>>,
-    forwarded: Mutex<RecentSet<u64>>,
-}
-
-impl StreamContext {
-    pub fn new(config: &Arc<UpstreamConfig>, setup: &StreamSetup) -> Arc<Self> {
-        Arc::new(Self {
-            config: config.clone(),
-            reader: setup.reader.clone(),
-            private: setup.private.clone(),
-            quota: DailyQuota::new(config, "", setup.store.clone()),
-            admitting: tokio::sync::Mutex::default(),
-            relays: Mutex::default(),
-            forwarded: Mutex::new(RecentSet::with_ttl(MAX_FORWARDED, FORWARDED_TTL)),
-        })
-    }
-
-    pub fn add_relay(
-        self: &Arc<Self>,
-        url: Arc<str>,
-        demand: watch::Receiver<RelayQuery>,
-    ) -> Arc<RelayContext> {
-        let (stream, pending, status) = (self.clone(), Mutex::default(), Mutex::default());
-        let sent = self
-            .config
-            .direction
-            .is_up()
-            .then(|| PublishSelection::new(&self.config, url.clone(), self.private.clone()));
-        let relay = Arc::new(RelayContext {
-            stream,
-            sent,
-            url,
-            demand,
-            pending,
-            status,
-            has_refused_values: AtomicBool::new(false),
-            wake: Notify::new(),
-        });
-        let mut relays = self.relays.lock();
-        relays.retain(|relay| relay.strong_count() > 0);
-        relays.push(Arc::downgrade(&relay));
-        relay
-    }
-
-    fn relays(&self) -> Vec<Arc<RelayContext>> {
-        self.relays.lock().iter().filter_map(Weak::upgrade).collect()
-    }
-
-    /// Tells each relay of the public notes that its queries select, but that came another way. Never returns.
-    pub async fn follow_log(&self) {
-        let (config, mut log) = (&self.config, LogTail::new(&*self.reader));
-        loop {
-            let (entries, relays) = (log.read().await, self.relays());
-            for LogEntry { event, topic, reach, origin, .. } in entries {
-                let is_here =
-                    config.topics.is_empty() || topic.is_some_and(|t| config.topics.contains(&t));
-                for relay in relays.iter().filter(|_| is_here && reach.audience == Audience::Public)
-                {
-                    if is_from_relay(&origin, &config.name, &relay.url) {
-                        continue;
-                    }
-                    if relay.demand.borrow().selects(&event) {
-                        relay.add_note(Note::of(&event));
-                    } else if relay.is_sent_reply(&event).await.unwrap_or(false) {
-                        relay.add_note(Note::of_reply(&event));
-                    }
-                }
-            }
-        }
-    }
-
-    /// Passes on what one relay of followed authors lacks: notes to the others that are read for
-    /// notes, and profiles to those of `discover`.
-    fn forward(&self, from: &str, mut wants: Vec<Want>) {
-        let mut forwarded = self.forwarded.lock();
-        wants.retain(|want| !forwarded.contains(&want.key()));
-        wants.iter().for_each(|want| forwarded.insert(want.key()));
-        let is_profile = |want: &Want| matches!(want.reference(), Reference::Address(at) if at.identifier.is_empty());
-        let (profiles, notes): (Vec<Want>, Vec<Want>) = wants.into_iter().partition(is_profile);
-        let [profiles, notes] = [profiles, notes].map(Arc::<[Want]>::from);
-        let discover =
-            Vec::from_iter(self.config.discover.iter().filter_map(|url| normal_url(url)));
-        for relay in self.relays().iter().filter(|relay| *relay.url != *from) {
-            if discover.iter().any(|url| **url == *relay.url) {
-                relay.add_forwarded(&profiles);
-            }
-            if relay.demand.borrow().wanted.iter().any(QueryPart::has_posts) {
-                relay.add_forwarded(&notes);
-            }
-        }
-    }
-}
-
 /// The work for one relay. It outlives connections.
 pub struct RelayContext {
     stream: Arc<StreamContext>,
@@ -211,6 +77,7 @@ pub struct RelayContext {
     /// What the stream sends there.
     sent: Option<PublishSelection>,
     pending: Mutex<Pending>,
+    passed: Mutex<Passed>,
     status: Mutex<ContextStatus>,
     /// The relay refuses requests that name certain notes or addresses, so these were left out.
     has_refused_values: AtomicBool,
@@ -259,6 +126,29 @@ impl Pending {
 }
 
 impl RelayContext {
+    fn new(
+        stream: Arc<StreamContext>,
+        url: Arc<str>,
+        demand: watch::Receiver<RelayQuery>,
+        sent: Option<PublishSelection>,
+    ) -> Self {
+        Self {
+            stream,
+            url,
+            demand,
+            sent,
+            pending: Mutex::default(),
+            passed: Mutex::default(),
+            status: Mutex::default(),
+            has_refused_values: AtomicBool::new(false),
+            wake: Notify::new(),
+        }
+    }
+
+    pub fn note_of(&self, event: &Event) -> Note {
+        self.stream.note_of(event)
+    }
+
     /// Requests the context of an event whose id this relay may learn.
     pub fn add_note(&self, note: Note) {
         if !note.wants.is_empty() {
@@ -269,7 +159,8 @@ impl RelayContext {
         }
     }
 
-    fn add_forwarded(&self, wants: &Arc<[Want]>) {
+    /// Requests events that another relay lacks.
+    pub fn add_forwarded(&self, wants: &Arc<[Want]>) {
         if !wants.is_empty() && self.pending.lock().forwarded.len() < MAX_PENDING {
             self.add(|pending| pending.forwarded.push(wants.clone()));
         }

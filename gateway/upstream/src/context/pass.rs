@@ -3,19 +3,23 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use nostr_gateway_pipeline::{
-    Audience, LocalReason, Role, Scope, Span, StoreError, Viewer, origin::is_from_relay,
+    Audience, LocalReason, Role, Scope, Seq, Span, StoreError, Viewer, origin::is_from_relay,
     upstream_store::QueryPartId,
 };
-use nostr_gateway_protocol::{Event, EventId, Filter, context::REPLY_KINDS, references::Reference};
+use nostr_gateway_protocol::{
+    Event, EventId, Filter,
+    context::{REPLY_KINDS, Want},
+    references::Reference,
+};
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{LIVE_S, Note, late_notes::LateNotes};
-use crate::{UpstreamConfig, config::History, relay::UpstreamRelay, relay_query::QueryPart};
+use super::{LIVE_S, Note, RelayContext, checkpoint::Checkpoint, late_notes::LateNotes};
+use crate::{backfill::LOOK_BACK_S, config::History, relay::UpstreamRelay, relay_query::QueryPart};
 
 const PAGE: u64 = 1_000;
 /// Notes of one second, which a page cannot split.
 const MAX_PER_SECOND: u64 = 50_000;
-/// How late an event may reach the relay.
+/// How late an answer may reach the relay for a pass that does not look back.
 const OVERLAP_S: u64 = 3_600;
 /// Makes the cursor differ from that of the query. Its first byte is a version: cursors of version 0 may have
 /// passed requests without a whole answer, and are not read.
@@ -29,16 +33,43 @@ pub(super) fn sent_replies() -> QueryPart {
     QueryPart { filter, concerning: None, history: History::Seconds(4 * LIVE_S), part: OF_REPLIES }
 }
 
+/// What a pass does besides asking for the newest answers to recent notes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Depth {
+    /// Finds old notes that were stored while the relay was not told.
+    pub finds_late_notes: bool,
+    /// Asks for answers that have reached the relay hours late.
+    pub looks_back: bool,
+    /// Asks for new answers to notes that are no longer live.
+    pub asks_for_old_notes: bool,
+}
+
+/// Notes whose context is requested together.
+pub(super) struct Batch {
+    pub notes: Vec<Note>,
+    /// If their context was requested before: since when it is missing.
+    pub since: Option<u64>,
+    /// Its bytes count against the quota for looking back.
+    pub is_look_back: bool,
+}
+
 pub(super) struct Pass<'r> {
     key: QueryPartId,
     relay: &'r UpstreamRelay,
+    context: &'r RelayContext,
     part: QueryPart,
+    pub depth: Depth,
     since: u64,
     started_at: u64,
+    /// The head of the log at that time.
+    head: Seq,
     /// An earlier pass began at `until`, and read the notes back to `from`.
     done: Option<Span>,
-    /// `None` with `follow`, where too many relays would each read the log.
+    pub checkpoint: Checkpoint,
+    /// `None` with `follow`, where too many relays would each read the log. The scan finds them instead.
     late_notes: Option<LateNotes<'r>>,
+    /// The quota has not lasted for all old notes.
+    has_skipped_old_notes: bool,
     /// The next page ends here; `None` at the end.
     pub until: Option<u64>,
 }
@@ -46,10 +77,13 @@ pub(super) struct Pass<'r> {
 impl<'r> Pass<'r> {
     pub async fn load(
         relay: &'r UpstreamRelay,
+        context: &'r RelayContext,
         part: QueryPart,
-        stream: &UpstreamConfig,
+        depth: Depth,
     ) -> Result<Self, StoreError> {
-        let (backfill, started_at) = (&relay.backfill, unix_now());
+        let backfill = &relay.backfill;
+        let started_at = unix_now();
+        let head = *backfill.reader.head().borrow();
         let since = match part.history {
             History::None => backfill.coverage(part.part).await?.lock().await.started_at(),
             history => Some(history.since(started_at)),
@@ -60,37 +94,57 @@ impl<'r> Pass<'r> {
         let mut saved = backfill.store.covered_spans(backfill.key.clone(), key).await?;
         // A later one was saved while the clock was ahead.
         let done = saved.pop().filter(|done| done.until <= started_at);
-        let until = Some(part.filter.until.unwrap_or(u64::MAX));
+        let checkpoint = Checkpoint::load(relay, key, done, head).await?;
         let mut late_notes = None;
-        if stream.follow.is_empty() {
-            let skipped = done.map(|done| Filter {
-                since: Some(done.from.max(since)),
-                until: until.min(Some(done.until.saturating_sub(OVERLAP_S))),
-                ..part.filter.clone()
-            });
-            late_notes = Some(LateNotes::load(relay, key, skipped).await?);
+        if let Some(done) = done
+            && depth.finds_late_notes
+            && !context.stream.is_following()
+        {
+            let skipped = Filter { since: Some(done.from.max(since)), ..part.filter.clone() };
+            late_notes = Some(LateNotes::new(&*backfill.reader, skipped, checkpoint.seq, head));
         }
-        Ok(Self { key, relay, part, since, started_at, done, late_notes, until })
+        Ok(Self {
+            key,
+            relay,
+            context,
+            until: Some(part.filter.until.unwrap_or(u64::MAX)),
+            part,
+            depth,
+            since,
+            started_at,
+            head,
+            done,
+            checkpoint,
+            late_notes,
+            has_skipped_old_notes: false,
+        })
     }
 
-    /// Reads the next notes. If an earlier pass has had them, also returns since when their context is missing.
-    pub async fn read(&mut self) -> Result<(Vec<Note>, Option<u64>), StoreError> {
-        let Some(until) = self.until else { return Ok((Vec::new(), None)) };
+    pub const fn part(&self) -> QueryPartId {
+        self.part.part
+    }
+
+    /// Reads the next notes.
+    pub async fn read(&mut self) -> Result<Vec<Batch>, StoreError> {
+        let Some(until) = self.until else { return Ok(Vec::new()) };
         if let Some(late_notes) = self.late_notes.as_mut().filter(|late| late.has_more()) {
             let ids = late_notes.read().await?;
-            return Ok((self.notes_with_ids(ids).await?, None));
+            let notes = self.notes_with_ids(ids).await?;
+            return Ok(vec![Batch { notes, since: None, is_look_back: false }]);
         }
-        let (mut from, mut missing_since) = (0, None);
-        if let Some(done) = self.done.filter(|done| until >= done.from) {
-            let [checked, was_live] = [OVERLAP_S, LIVE_S].map(|age| done.until.saturating_sub(age));
+        let has_quota = self.relay.backfill.look_back_quota.left().await? > 0;
+        self.has_skipped_old_notes |= !has_quota;
+        let mut from = self.since;
+        if let Some(done) = self.done.filter(|done| until >= done.from)
+            && !self.scans_old_notes()
+        {
+            let was_live = done.until.saturating_sub(LIVE_S);
             if until < was_live {
                 self.continue_before(done.from);
-                return Ok((Vec::new(), None));
+                return Ok(Vec::new());
             }
-            missing_since = (until < checked).then_some(checked);
-            from = done.from.max(if until < checked { was_live } else { checked });
+            from = from.max(was_live);
         }
-        from = from.max(self.since);
         let mut events = self.scan(Span { from, until }, PAGE).await?;
         if events.len() as u64 == PAGE {
             from = events.iter().map(|(_, note)| note.created_at).min().unwrap_or(from);
@@ -98,7 +152,46 @@ impl<'r> Pass<'r> {
             events.extend(self.scan(Span { from, until: from }, MAX_PER_SECOND).await?);
         }
         self.continue_before(from);
-        Ok((self.nameable(events).await?, missing_since))
+        let notes = self.nameable(events).await?;
+        Ok(self.batches(notes, has_quota))
+    }
+
+    const fn asks_for_old_notes(&self) -> bool {
+        self.depth.asks_for_old_notes && !self.has_skipped_old_notes
+    }
+
+    fn scans_old_notes(&self) -> bool {
+        self.asks_for_old_notes()
+            || self.depth.finds_late_notes && self.context.stream.is_following()
+    }
+
+    /// Divides notes into those that are new to the relay, recent ones and old ones.
+    fn batches(&self, notes: Vec<(Seq, Note)>, has_quota: bool) -> Vec<Batch> {
+        let looks_back = self.depth.looks_back && has_quota;
+        let overlap = if looks_back { LOOK_BACK_S } else { OVERLAP_S };
+        let [mut new, mut recent, mut old] = [const { Vec::new() }; 3];
+        for (seq, mut note) in notes {
+            match self.done {
+                Some(done) if note.created_at >= done.from && seq <= self.checkpoint.seq => {
+                    if note.created_at.saturating_add(LIVE_S) >= done.until {
+                        recent.push(note);
+                    } else if self.asks_for_old_notes() {
+                        note.wants.retain(|want| matches!(want, Want::Answers(_)));
+                        old.push(note);
+                    }
+                }
+                _ => new.push(note),
+            }
+        }
+        let recent_since = self.done.map(|done| done.until.saturating_sub(overlap));
+        let old_since = self.checkpoint.old_notes_at.saturating_sub(LOOK_BACK_S);
+        let mut batches = vec![
+            Batch { notes: new, since: None, is_look_back: false },
+            Batch { notes: recent, since: recent_since, is_look_back: looks_back },
+            Batch { notes: old, since: Some(old_since), is_look_back: true },
+        ];
+        batches.retain(|batch| !batch.notes.is_empty());
+        batches
     }
 
     async fn notes_with_ids(&self, mut ids: Vec<EventId>) -> Result<Vec<Note>, StoreError> {
@@ -111,23 +204,27 @@ impl<'r> Pass<'r> {
         let limit = Some(ids.len() as u64);
         let events =
             self.select(Filter { ids: Some(ids), limit, ..self.part.filter.clone() }).await?;
-        self.nameable(events).await
+        Ok(self.nameable(events).await?.into_iter().map(|(_, note)| note).collect())
     }
 
-    /// Leaves out private notes, unless this relay has delivered them.
-    async fn nameable(&self, mut events: Vec<(Reference, Note)>) -> Result<Vec<Note>, StoreError> {
+    /// Leaves out private notes, unless this relay has delivered them. Adds each one's first log entry.
+    async fn nameable(
+        &self,
+        events: Vec<(Reference, Note)>,
+    ) -> Result<Vec<(Seq, Note)>, StoreError> {
         let UpstreamRelay { source, backfill, .. } = self.relay;
         let stored =
             backfill.reader.referenced(events.iter().map(|(id, _)| id.clone()).collect()).await?;
-        events.retain(|(id, _)| {
-            stored.of(id).iter().any(|stored| {
+        let nameable = events.into_iter().filter_map(|(id, note)| {
+            let stored = stored.of(&id).iter().find(|stored| {
                 matches!(
                     stored.placement.audience,
                     Audience::Public | Audience::Local(LocalReason::Fetched)
                 ) || is_from_relay(&stored.origin, &source.stream, &source.url)
-            })
+            })?;
+            Some((stored.seq, note))
         });
-        Ok(events.into_iter().map(|(_, note)| note).collect())
+        Ok(nameable.collect())
     }
 
     fn continue_before(&mut self, from: u64) {
@@ -149,13 +246,14 @@ impl<'r> Pass<'r> {
         let scope = source.topics.first().cloned().map_or(Scope::All, Scope::Topic);
         let viewer = Arc::new(Viewer::new(Role::Program, BTreeSet::new(), &source.private));
         let scan = backfill.reader.scan(vec![filter], scope, viewer);
-        let Some(context) = source.context.as_ref().filter(|_| self.part.part == OF_REPLIES) else {
-            return scan.collect(|event: Event| (Reference::Id(event.id), Note::of(&event))).await;
-        };
+        if self.part.part != OF_REPLIES {
+            let with_id = |event: Event| (Reference::Id(event.id), self.context.note_of(&event));
+            return scan.collect(with_id).await;
+        }
         let mut notes = Vec::new();
         for event in scan.collect(|event: Event| event).await? {
             let mut note = Note::of_reply(&event);
-            if !context.is_sent_reply(&event).await? {
+            if !self.context.is_sent_reply(&event).await? {
                 note.wants.clear();
             }
             notes.push((Reference::Id(event.id), note));
@@ -165,14 +263,19 @@ impl<'r> Pass<'r> {
 
     /// Saves the progress, once it includes that of the earlier pass.
     pub async fn save(&mut self) -> Result<(), StoreError> {
-        if let Some(late_notes) = &mut self.late_notes {
-            late_notes.save().await?;
-        }
         let from = self.until.map_or(self.since, |until| until.saturating_add(1));
         if self.until.is_some() && self.done.is_some_and(|done| from > done.from) {
             return Ok(());
         }
-        let (backfill, span) = (&self.relay.backfill, Span { from, until: self.started_at });
+        if self.depth.finds_late_notes || self.done.is_none() {
+            self.checkpoint.seq = self.head;
+        }
+        if self.asks_for_old_notes() || self.done.is_none() {
+            self.checkpoint.old_notes_at = self.started_at;
+        }
+        self.checkpoint.save(self.relay).await?;
+        let backfill = &self.relay.backfill;
+        let span = Span { from, until: self.started_at };
         backfill.store.save_covered_spans(backfill.key.clone(), self.key, vec![span]).await
     }
 }

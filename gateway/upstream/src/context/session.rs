@@ -3,26 +3,26 @@
 use std::{
     collections::{BTreeSet, HashSet},
     mem,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     time::Duration,
 };
 
-use nostr_gateway_protocol::context::{self, Want};
+use nostr_gateway_pipeline::{StoreError, upstream_store::QueryPartId};
+use nostr_gateway_protocol::{PublicKey, context::Want};
 use nostr_gateway_sys::{backoff::doubled, clock::unix_now, recent_set::RecentSet};
 use parking_lot::Mutex;
 use tokio::{
-    sync::Notify,
-    time::{Instant, sleep, timeout},
+    sync::{Notify, watch},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
-    DailyQuota, LIVE_S, Note, RelayContext,
-    fetch::Shape,
-    live::Watched,
-    pass::{Pass, sent_replies},
+    LIVE_S, Note, RelayContext, fetch::Shape, live::Watched, note::person_of, pass::Batch,
+    passes::Passes, people,
 };
 use crate::{
     backfill::BackfillError,
+    quota::DailyQuota,
     relay::UpstreamRelay,
     relay_status::RelayState,
     relays::{Cause, Connection, Priority},
@@ -32,7 +32,7 @@ use crate::{
 const MAX_VALUES: usize = 350;
 const MAX_SUBSCRIPTIONS: usize = 5;
 /// An id takes this much of a request, because two filters name it.
-const BYTES_PER_VALUE: usize = 138;
+pub(super) const BYTES_PER_VALUE: usize = 138;
 /// A new session drops notes that are no longer live, and finds what the subscriptions have missed.
 const SESSION_TTL: Duration = Duration::from_secs(6 * 3_600);
 /// Time until a second connection is tried again, and the longest backoff.
@@ -64,9 +64,13 @@ pub(super) struct Session<'r> {
     pub context: &'r RelayContext,
     pub client: &'r Connection,
     /// The connection is that of the stream, which needs its subscriptions.
-    is_shared: bool,
+    pub is_shared: bool,
     pub watched: Mutex<Watched>,
     pub watched_changed: Notify,
+    /// The version of `watched` whose subscriptions were sent.
+    pub subscribed: watch::Sender<u64>,
+    /// The bytes of its requests and answers, roughly.
+    pub transferred: AtomicU64,
     /// The most events that the relay has returned for one filter.
     pub largest_answer: AtomicUsize,
     /// The kinds of requests that the relay has refused. They are not sent again.
@@ -94,8 +98,10 @@ impl<'r> Session<'r> {
             context,
             client,
             is_shared,
-            watched: Mutex::new(Watched::new(!context.stream.config.follow.is_empty())),
+            watched: Mutex::new(Watched::new(context.stream.is_following())),
             watched_changed: Notify::new(),
+            subscribed: watch::Sender::new(0),
+            transferred: AtomicU64::new(0),
             largest_answer: AtomicUsize::new(0),
             refused_shapes: Mutex::default(),
             failure: Mutex::default(),
@@ -148,69 +154,28 @@ impl<'r> Session<'r> {
         self.failure.lock().is_some()
     }
 
+    /// Requests all context that is wanted now.
+    pub async fn work_once(&self) -> Result<(), BackfillError> {
+        let mut passes = Passes::new(self.relay, self.context);
+        self.catch_up(&mut passes).await?;
+        match self.failure.lock().take() {
+            Some((Failure::Unanswered(cause), _)) => Err(cause.into()),
+            Some((Failure::NotStored, _)) => Err(BackfillError::NotTaken(1)),
+            None if passes.is_empty() => Ok(()),
+            None => Err(BackfillError::OverQuota),
+        }
+    }
+
     /// Requests context until the session must be replaced.
     pub async fn work(&self) -> Result<(), BackfillError> {
         let Self { relay, context, .. } = *self;
-        let (mut passes, mut passed) = (Vec::<Pass<'_>>::new(), HashSet::new());
+        let mut passes = Passes::new(relay, context);
         let ends_at = Instant::now() + if self.is_shared { RETRY_INTERVAL } else { SESSION_TTL };
-        let mut passed_at = Instant::now();
+        let started_at = unix_now();
         let is_catching_up = || *relay.state().borrow() == RelayState::CatchingUp;
         loop {
-            let (notes, forwarded, backfilled) = {
-                let mut pending = context.pending.lock();
-                let is_due = self.poll_interval().is_some_and(|time| passed_at.elapsed() >= time);
-                if is_due || (pending.has_lost_notes || pending.has_gap) && passes.is_empty() {
-                    passes.clear();
-                    passed.clear();
-                    pending.has_lost_notes = false;
-                    if mem::take(&mut pending.has_gap) {
-                        self.is_filling_gap.store(true, Ordering::Relaxed);
-                        self.asked.lock().clear();
-                    }
-                }
-                let (notes, forwarded) = pending.take();
-                (notes, forwarded, pending.backfilled.clone())
-            };
-            let mut parts = context.demand.borrow().wanted.clone();
-            parts.retain(|part| backfilled.contains(&part.part) && passed.insert(part.part));
-            parts.extend(
-                context
-                    .sent
-                    .as_ref()
-                    .map(|_| sent_replies())
-                    .filter(|part| passed.insert(part.part)),
-            );
-            for part in parts {
-                passes.push(Pass::load(relay, part, &context.stream.config).await?);
-            }
-            self.bring(notes, None, Priority::Live).await?;
-            self.retry_refused().await?;
-            let forwarded = forwarded.iter().flat_map(|wants| wants.iter().cloned()).collect();
-            let forwarded = self.missing(forwarded).await?;
-            self.bring_with_profiles(forwarded, None, false, Priority::History).await?;
-            if !self.has_failed() {
-                context.pending.lock().finish_taken();
-            }
-
-            // Older notes leave a quarter of the quota to the live ones.
-            let quota = &context.stream.quota;
-            let oldest = if quota.left().await? > quota.max() / 4 {
-                0
-            } else {
-                unix_now().saturating_sub(LIVE_S)
-            };
-            let newest = passes.iter_mut().max_by_key(|pass| pass.until);
-            if let Some(pass) = newest.filter(|pass| pass.until >= Some(oldest)) {
-                let (notes, since) = pass.read().await?;
-                self.bring(notes, since, Priority::History).await?;
-                if !self.has_failed() {
-                    pass.save().await?;
-                }
-                passes.retain(|pass| pass.until.is_some());
-                passed_at = Instant::now();
-                continue;
-            }
-
+            let backfilled = self.catch_up(&mut passes).await?;
+            passes.save_if_due().await?;
             self.is_filling_gap.store(false, Ordering::Relaxed);
             let retry_at = self.failure.lock().as_ref().map(|(_, retry_at)| *retry_at);
             if retry_at.is_none() {
@@ -219,7 +184,8 @@ impl<'r> Session<'r> {
                     (!passes.is_empty()).then(|| DailyQuota::REACHED.to_owned());
             }
             let left = retry_at.unwrap_or(ends_at).saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            // Timers stand still while a laptop sleeps.
+            if left.is_zero() || unix_now().abs_diff(started_at) > SESSION_TTL.as_secs() {
                 return Ok(());
             }
             if !is_catching_up() || self.poll_interval().is_some() {
@@ -238,10 +204,89 @@ impl<'r> Session<'r> {
             } else {
                 RULES_INTERVAL
             };
-            let pause = self.poll_interval().unwrap_or(pause).min(left);
-            let _ = timeout(pause, context.wake.notified()).await;
+            let wake_at = Instant::now() + self.poll_interval().unwrap_or(pause).min(left);
+            let wake_at = passes.next_save().map_or(wake_at, |at| at.min(wake_at));
+            let _ = timeout_at(wake_at, context.wake.notified()).await;
             sleep(if is_catching_up() { BACKFILL_BATCH_DELAY } else { BATCH_DELAY }).await;
         }
+    }
+
+    /// Works off the pending notes and the passes. Returns the queries that have had theirs.
+    async fn catch_up(
+        &self,
+        passes: &mut Passes<'_>,
+    ) -> Result<HashSet<QueryPartId>, BackfillError> {
+        loop {
+            let backfilled = self.bring_pending(passes).await?;
+            // Older notes leave a quarter of the quota to the live ones.
+            let quota = &self.context.stream.quota;
+            let oldest = if quota.left().await? > quota.max() / 4 {
+                0
+            } else {
+                unix_now().saturating_sub(LIVE_S)
+            };
+            let Some(pass) = passes.next(oldest) else { return Ok(backfilled) };
+            for batch in pass.read().await? {
+                self.bring_batch(batch).await?;
+            }
+            let is_saved = !self.has_failed();
+            if is_saved {
+                pass.save().await?;
+            }
+            passes.advance(is_saved);
+        }
+    }
+
+    /// Starts the passes that are due, and requests the context of new notes. Returns the backfilled queries.
+    async fn bring_pending(
+        &self,
+        passes: &mut Passes<'_>,
+    ) -> Result<HashSet<QueryPartId>, BackfillError> {
+        let context = self.context;
+        let told_until = context.stream.told_until();
+        let (notes, forwarded, backfilled) = {
+            let mut pending = context.pending.lock();
+            let is_due = self.poll_interval().is_some_and(|time| passes.read_at.elapsed() >= time);
+            if is_due || (pending.has_lost_notes || pending.has_gap) && passes.is_empty() {
+                passes.restart();
+                if mem::take(&mut pending.has_lost_notes) {
+                    passes.find_lost_notes();
+                }
+                if mem::take(&mut pending.has_gap) {
+                    self.is_filling_gap.store(true, Ordering::Relaxed);
+                    self.asked.lock().clear();
+                }
+            }
+            let (notes, forwarded) = pending.take();
+            (notes, forwarded, pending.backfilled.clone())
+        };
+        passes.start(&backfilled).await?;
+        let has_notes = !notes.is_empty();
+        self.bring(notes, None, Priority::Live).await?;
+        self.retry_refused().await?;
+        let forwarded = forwarded.iter().flat_map(|wants| wants.iter().cloned()).collect();
+        let forwarded = self.missing(forwarded).await?;
+        // Profiles go to index relays, which must get no subscriptions for other kinds.
+        let has_notes_only = forwarded.iter().all(|want| person_of(want).is_none());
+        self.bring_with_profiles(forwarded, None, has_notes_only, Priority::History).await?;
+        if !self.has_failed() {
+            let mut pending = context.pending.lock();
+            pending.finish_taken();
+            if has_notes && !pending.has_lost_notes {
+                passes.asked_until(told_until);
+            }
+        }
+        Ok(backfilled)
+    }
+
+    async fn bring_batch(&self, batch: Batch) -> Result<(), BackfillError> {
+        let before = self.transferred.load(Ordering::Relaxed);
+        let brought = self.bring(batch.notes, batch.since, Priority::History).await;
+        if batch.is_look_back {
+            let bytes = self.transferred.load(Ordering::Relaxed) - before;
+            self.relay.backfill.look_back_quota.charge(bytes);
+        }
+        brought
     }
 
     async fn retry_refused(&self) -> Result<(), BackfillError> {
@@ -257,16 +302,44 @@ impl<'r> Session<'r> {
         result
     }
 
-    /// Requests the context of notes, and subscribes to that of the recent ones.
+    /// Requests the context of notes, and subscribes to that of the recent ones. With `since`, it was
+    /// requested before.
     async fn bring(
         &self,
-        notes: Vec<Note>,
+        mut notes: Vec<Note>,
         since: Option<u64>,
         priority: Priority,
     ) -> Result<(), BackfillError> {
-        let wants = self.not_asked(notes.iter().flat_map(|note| note.wants.iter().cloned()));
-        let has_recent = self.watch(notes);
-        self.bring_with_profiles(wants, since, has_recent, priority).await
+        let is_following = self.context.stream.is_following();
+        let is_followed = |person: &PublicKey| self.is_followed_here(person);
+        let mut leads = Vec::new();
+        for note in &mut notes {
+            note.wants.retain(|want| !person_of(want).as_ref().is_some_and(is_followed));
+            leads.append(&mut note.leads);
+        }
+        let mut people =
+            if since.is_some() { self.people_of(&notes).await? } else { BTreeSet::new() };
+        people.retain(|person| !is_followed(person));
+        let mut wants = self.not_asked(notes.iter().flat_map(|note| note.wants.iter().cloned()));
+        let has_recent = notes.iter().any(Note::is_recent);
+        if has_recent {
+            notes.extend(people.iter().copied().map(Note::of_profile));
+        }
+        self.watch(notes).await;
+        if let Some(since) = since {
+            wants.retain(|want| person_of(want).is_none());
+            people.retain(|person| self.is_first_request(!people::wants_of(*person)[0].key()));
+            self.fetch_changes(&Vec::from_iter(people), since, priority).await?;
+        }
+        self.bring_with_profiles(wants, since, has_recent, priority).await?;
+        if is_following && self.relay.source.is_public() && !leads.is_empty() {
+            let named = leads.iter().map(|lead| Want::Event(lead.reference.clone()));
+            let missing = self.missing(named.collect()).await?;
+            leads
+                .retain(|lead| missing.binary_search(&Want::Event(lead.reference.clone())).is_ok());
+            self.context.stream.add_leads(leads);
+        }
+        Ok(())
     }
 
     /// Context brings only the profiles of its authors, so that it cannot grow without end.
@@ -277,14 +350,39 @@ impl<'r> Session<'r> {
         are_recent: bool,
         priority: Priority,
     ) -> Result<(), BackfillError> {
-        let authors = self.fetch(wants, since, priority).await?;
-        let profiles = self.not_asked(
-            authors.iter().flat_map(|author| context::profile(*author)).map(Want::Event),
-        );
+        let (profiles, others) = wants.into_iter().partition(|want| person_of(want).is_some());
+        let mut wants = [others, self.needed_profiles(profiles).await?].concat();
+        wants.sort_unstable();
+        let mut authors = self.fetch(wants, since, priority).await?;
+        authors.retain(|author| !self.is_followed_here(author));
+        let profiles = self.not_asked(authors.iter().copied().flat_map(people::wants_of));
+        let profiles = self.needed_profiles(profiles).await?;
         if are_recent {
-            self.watch(authors.into_iter().map(Note::of_profile).collect());
+            self.watch(authors.into_iter().map(Note::of_profile).collect()).await;
         }
         self.fetch(profiles, None, priority).await.map(drop)
+    }
+
+    /// Whether the stream's own queries have the profile and the requests of this person.
+    fn is_followed_here(&self, person: &PublicKey) -> bool {
+        let config = &self.context.stream.config;
+        // Only a timeline reads the profiles of the keys in `follow`.
+        self.context.stream.is_following()
+            && self.context.demand.borrow().names_author(person)
+            && (config.local || !config.follow.contains(person))
+    }
+
+    /// With `follow`, leaves out stored profiles, which each of many relays would send again.
+    async fn needed_profiles(&self, wants: Vec<Want>) -> Result<Vec<Want>, StoreError> {
+        if self.context.stream.is_following() { self.missing(wants).await } else { Ok(wants) }
+    }
+
+    /// Records a request that is no want. Returns whether it was not just made.
+    fn is_first_request(&self, key: u64) -> bool {
+        let mut asked = self.asked.lock();
+        let is_first = !asked.contains(&key);
+        asked.insert(key);
+        is_first
     }
 
     /// Sorts wants, and leaves out those that were just requested or are live.

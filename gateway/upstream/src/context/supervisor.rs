@@ -3,7 +3,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use nostr_gateway_sys::backoff::doubled;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{RelayContext, session::Session};
 use crate::{
@@ -15,10 +15,19 @@ use crate::{
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
+const MAX_BACKFILL_WAIT: Duration = Duration::from_secs(600);
+const BACKFILL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl RelayContext {
     /// Runs beside the relay's main connection.
     pub(crate) async fn run(&self, relay: &UpstreamRelay, main: &Connection) -> Infallible {
+        if self.stream.is_following() {
+            // A guest has few requests, and the notes themselves matter most.
+            let until = Instant::now() + MAX_BACKFILL_WAIT;
+            while relay.is_backfilling() && Instant::now() < until {
+                sleep(BACKFILL_CHECK_INTERVAL).await;
+            }
+        }
         let mut own: Option<Connection> = None;
         // Sessions in a row that have not had all of their requests answered.
         let mut failures = 0_u32;
@@ -40,9 +49,30 @@ impl RelayContext {
         }
     }
 
+    /// Requests all that is wanted once, on the connection of a visit.
+    pub(crate) async fn visit(
+        &self,
+        relay: &UpstreamRelay,
+        client: &Connection,
+    ) -> Result<(), BackfillError> {
+        if self.stream.quota.left().await? == 0 {
+            return Err(BackfillError::OverQuota);
+        }
+        let parts = Vec::from_iter(self.demand.borrow().answered.iter().map(|query| query.part));
+        self.pending.lock().backfilled.extend(parts);
+        Box::pin(Session::new(relay, self, client, true, 0).work_once()).await
+    }
+
+    /// Repeats the passes as after a reconnect, which brings back what a ban has just removed.
+    pub(crate) fn look_back(&self) {
+        self.passed.lock().reconnected();
+        self.add(|pending| pending.has_gap = true);
+    }
+
     /// Makes the passes wait for the backfill of a new main connection.
     pub(crate) fn reset(&self) {
         self.pending.lock().backfilled.clear();
+        self.passed.lock().reconnected();
     }
 
     pub(super) fn report_problem(&self, relay: &UpstreamRelay, problem: String) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use nostr_gateway_protocol::{Event, EventId, PublicKey};
 
 use super::{
-    INDEX_RELAYS,
+    is_index_relay,
     lists::{self, FOLLOWS, ListedRelays, RELAY_LIST},
     plan::KnownRelayList,
     relay_address::{AddressRefusal, AddressRules, RelayAddress},
@@ -54,14 +54,26 @@ impl ListChange {
     }
 }
 
+#[derive(Clone, PartialEq, Eq)]
+struct Follows {
+    keys: Vec<PublicKey>,
+    hints: BTreeMap<PublicKey, RelayAddress>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct RelayList {
+    write: ListedRelays,
+    read: Vec<RelayAddress>,
+}
+
 pub struct AuthorLists {
     /// The keys that the stream follows.
     roots: Vec<PublicKey>,
     rules: AddressRules,
-    follows: BTreeMap<PublicKey, (Version, Vec<PublicKey>)>,
-    relays: BTreeMap<PublicKey, (Version, ListedRelays)>,
-    /// The read and write relays of the keys themselves.
-    own_relays: BTreeMap<PublicKey, Vec<RelayAddress>>,
+    follows: BTreeMap<PublicKey, (Version, Follows)>,
+    relays: BTreeMap<PublicKey, (Version, RelayList)>,
+    /// These are not followed, whatever the lists say.
+    banned: BTreeSet<PublicKey>,
     authors: BTreeSet<PublicKey>,
     /// Number of authors beyond the maximum.
     too_many: usize,
@@ -74,7 +86,7 @@ impl AuthorLists {
             rules,
             follows: BTreeMap::new(),
             relays: BTreeMap::new(),
-            own_relays: BTreeMap::new(),
+            banned: BTreeSet::new(),
             authors: BTreeSet::new(),
             too_many: 0,
         };
@@ -92,8 +104,31 @@ impl AuthorLists {
         &self.authors
     }
 
+    /// The read and write relays of the keys themselves.
     pub fn own_relays(&self) -> impl Iterator<Item = &RelayAddress> {
-        self.own_relays.values().flatten()
+        let lists = self.roots.iter().filter_map(|root| self.relays.get(root));
+        lists.flat_map(|(_, list)| list.write.relays.iter().chain(&list.read))
+    }
+
+    /// The usable write relays of each author with a list.
+    pub fn write_relays(&self) -> impl Iterator<Item = (&PublicKey, &[RelayAddress])> {
+        self.relays.iter().map(|(author, (_, list))| (author, &list.write.relays[..]))
+    }
+
+    /// The same for the relays where they read.
+    pub fn read_relays(&self) -> impl Iterator<Item = (&PublicKey, &[RelayAddress])> {
+        self.relays.iter().map(|(author, (_, list))| (author, &list.read[..]))
+    }
+
+    /// The relay that a follow list names for an author.
+    pub fn hint(&self, author: &PublicKey) -> Option<&RelayAddress> {
+        self.follows.values().find_map(|(_, follows)| follows.hints.get(author))
+    }
+
+    /// Returns whether that changes the followed authors.
+    pub fn set_banned(&mut self, banned: BTreeSet<PublicKey>) -> bool {
+        self.banned = banned;
+        self.count()
     }
 
     pub fn too_many(&self) -> usize {
@@ -110,11 +145,18 @@ impl AuthorLists {
         self.authors.iter().filter(|author| !self.relays.contains_key(*author))
     }
 
+    /// Authors without a relay list, or without a usable write relay on it.
+    pub fn without_usable_relays(&self) -> impl Iterator<Item = &PublicKey> {
+        self.authors.iter().filter(|author| {
+            self.relays.get(author).is_none_or(|(_, list)| list.write.relays.is_empty())
+        })
+    }
+
     /// URLs on relay lists that are not used, by reason.
     pub fn refused(&self) -> BTreeMap<AddressRefusal, usize> {
         let mut refused = BTreeMap::new();
-        for (_, relays) in self.relays.values() {
-            for (why, count) in &relays.refused {
+        for (_, list) in self.relays.values() {
+            for (why, count) in &list.write.refused {
                 *refused.entry(*why).or_default() += count;
             }
         }
@@ -142,28 +184,35 @@ impl AuthorLists {
                 return ListChange::Nothing;
             }
             let (keys, _) = lists::follows(event);
-            let before = self.follows.insert(event.pubkey, (version, keys.clone()));
-            if before.is_some_and(|(_, before)| before == keys) {
-                return ListChange::Nothing;
-            }
-            return if self.count() { ListChange::Authors } else { ListChange::Nothing };
+            let mut hints = lists::follow_hints(event, &self.rules);
+            hints.retain(|_, relay| !is_index_relay(relay));
+            let follows = Follows { keys, hints };
+            let before = self.follows.insert(event.pubkey, (version, follows.clone()));
+            let has_new_hints = before.is_some_and(|(_, before)| before.hints != follows.hints);
+            return if self.count() {
+                ListChange::Authors
+            } else if has_new_hints {
+                ListChange::Relays
+            } else {
+                ListChange::Nothing
+            };
         }
         if !is_news(self.relays.get(&event.pubkey).map(|(version, _)| *version)) {
             return ListChange::Nothing;
         }
         // Many people list an index relay, but it has no notes of theirs.
-        let has_notes = |relay: &RelayAddress| !INDEX_RELAYS.contains(&relay.as_str());
-        let mut relays = lists::write_relays(event, &self.rules);
-        relays.relays.retain(has_notes);
-        let before = self.relays.insert(event.pubkey, (version, relays.clone()));
-        let mut same = before.is_some_and(|(_, before)| before.relays == relays.relays);
-        if self.roots.contains(&event.pubkey) {
-            let mut own =
-                [relays.relays, lists::relays_marked(event, "read", &self.rules).relays].concat();
-            own.retain(has_notes);
-            same &= self.own_relays.insert(event.pubkey, own.clone()) == Some(own);
+        let mut list = RelayList {
+            write: lists::write_relays(event, &self.rules),
+            read: lists::relays_marked(event, "read", &self.rules).relays,
+        };
+        list.write.relays.retain(|relay| !is_index_relay(relay));
+        list.read.retain(|relay| !is_index_relay(relay));
+        let before = self.relays.insert(event.pubkey, (version, list.clone()));
+        if before.is_some_and(|(_, before)| before == list) {
+            ListChange::Nothing
+        } else {
+            ListChange::Relays
         }
-        if same { ListChange::Nothing } else { ListChange::Relays }
     }
 
     /// Removes lists that the store no longer has.
@@ -178,7 +227,6 @@ impl AuthorLists {
                 change = ListChange::Authors;
             }
             if kind == RELAY_LIST && self.relays.remove(&author).is_some() {
-                self.own_relays.remove(&author);
                 change = ListChange::Relays;
             }
         }
@@ -190,7 +238,8 @@ impl AuthorLists {
         let mut authors: BTreeSet<PublicKey> = self.roots.iter().copied().collect();
         let mut too_many = BTreeSet::new();
         for root in &self.roots {
-            for key in self.follows.get(root).map(|(_, keys)| keys).into_iter().flatten() {
+            let keys = self.follows.get(root).into_iter().flat_map(|(_, follows)| &follows.keys);
+            for key in keys.filter(|key| !self.banned.contains(key)) {
                 if authors.len() < MAX_AUTHORS || authors.contains(key) {
                     authors.insert(*key);
                 } else {
@@ -205,13 +254,12 @@ impl AuthorLists {
         changed
     }
 
-    /// The relay lists, for the planner.
-    pub fn lists(&self) -> BTreeMap<PublicKey, KnownRelayList> {
-        let list = |author: &PublicKey| match self.relays.get(author) {
-            Some((_, relays)) => KnownRelayList::Relays(relays.relays.clone()),
+    /// The write relays of an author.
+    pub fn list(&self, author: &PublicKey) -> KnownRelayList {
+        match self.relays.get(author) {
+            Some((_, list)) => KnownRelayList::Relays(list.write.relays.clone()),
             None => KnownRelayList::Absent,
-        };
-        self.authors.iter().map(|author| (*author, list(author))).collect()
+        }
     }
 }
 
@@ -275,9 +323,8 @@ mod tests {
             author_lists.take(&relay_list(&a, 2, "wss://c.example.org")),
             ListChange::Nothing
         );
-        let lists = author_lists.lists();
-        assert_eq!(lists[&a.pubkey()].relays()[0].as_str(), "wss://b.example.org");
-        assert_eq!(lists[&b.pubkey()], KnownRelayList::Absent);
+        assert_eq!(author_lists.list(&a.pubkey()).relays()[0].as_str(), "wss://b.example.org");
+        assert_eq!(author_lists.list(&b.pubkey()), KnownRelayList::Absent);
         assert_eq!(author_lists.without_relays().count(), 2);
 
         assert_eq!(author_lists.forget(RELAY_LIST, [a.pubkey(), b.pubkey()]), ListChange::Relays);

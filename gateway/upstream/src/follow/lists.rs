@@ -36,6 +36,17 @@ pub fn follows(event: &Event) -> (Vec<PublicKey>, usize) {
     (keys, left_out)
 }
 
+/// The usable relay hint of each key on a contact list.
+pub fn follow_hints(event: &Event, rules: &AddressRules) -> BTreeMap<PublicKey, RelayAddress> {
+    let hints = event.tags.iter().filter_map(|tag| match tag.as_slice() {
+        [name, key, url, ..] if name == "p" && !url.is_empty() => {
+            Some((PublicKey::parse(key)?, rules.read(url).ok()?))
+        }
+        _ => None,
+    });
+    hints.take(MAX_FOLLOWS).collect()
+}
+
 /// The relays of a relay list with one mark.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListedRelays {

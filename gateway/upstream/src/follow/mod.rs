@@ -2,37 +2,50 @@
 //! where these authors write (NIP-65), and opens the relays for that.
 //!
 //! Lists are read from the local store, whatever their source; relays are asked for missing ones. A pure
-//! planner chooses the relays, and an actor opens and closes them.
+//! planner chooses the relays that stay open, from those that have had each author's posts. All others are
+//! visited daily. Open or not, a relay is asked about all authors who list it (`assignment.rs`).
 
 mod actor;
+mod assignment;
 mod author_lists;
 mod groups;
+mod latest_posts;
 mod list_reader;
 pub mod lists;
+mod lookups;
 mod plan;
 pub mod relay_address;
 mod relay_authors;
 mod relay_health;
 mod replan;
 mod status;
+mod visits;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use nostr_gateway_pipeline::{EventReader, FollowStore};
+use nostr_gateway_pipeline::{EventReader, FollowStore, Moderation, UpstreamStore};
 use nostr_gateway_sys::tasks::Tasks;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use latest_posts::LatestPosts;
 pub use relay_address::AddressRules;
-pub use status::{Exception, FollowStatus};
+use relay_address::RelayAddress;
+pub use status::{Exception, FollowStatus, NamedAuthors, VisitStatus};
 
-use super::{config::UpstreamConfig, relay::UpstreamRelay, relay_query::RelayQuery};
+use super::{
+    config::UpstreamConfig, context::StreamContext, relay::UpstreamRelay, relay_query::RelayQuery,
+};
 use actor::FollowActor;
 
 /// Well-known relays that collect profiles, follow lists and relay lists, and have no notes.
 pub const INDEX_RELAYS: [&str; 3] =
     ["wss://purplepag.es", "wss://indexer.coracle.social", "wss://user.kindpag.es"];
+
+fn is_index_relay(relay: &RelayAddress) -> bool {
+    INDEX_RELAYS.contains(&relay.as_str())
+}
 
 /// Who chose a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,9 +55,11 @@ pub enum Trust {
     Stranger,
 }
 
-/// Creates a relay of the stream; the URL is in its normal form. The caller runs it.
-pub type OpenRelay =
-    Box<dyn Fn(&Arc<str>, watch::Receiver<RelayQuery>, Trust) -> Arc<UpstreamRelay> + Send + Sync>;
+/// Creates a relay of the stream; the URL is in its normal form. The last argument says whether it fetches
+/// context. The caller runs it.
+pub type OpenRelay = Box<
+    dyn Fn(&Arc<str>, watch::Receiver<RelayQuery>, Trust, bool) -> Arc<UpstreamRelay> + Send + Sync,
+>;
 
 /// Totals of the relays that are closed now.
 #[derive(Debug, Clone, Default)]
@@ -74,6 +89,9 @@ pub struct StartFollow {
     pub rules: AddressRules,
     pub reader: Arc<dyn EventReader>,
     pub follow_store: Arc<dyn FollowStore>,
+    pub store: Arc<dyn UpstreamStore>,
+    pub moderation: Arc<Moderation>,
+    pub context: Option<Arc<StreamContext>>,
     pub open: OpenRelay,
     /// Group for the tasks of the relays.
     pub tasks: Tasks,
@@ -81,7 +99,10 @@ pub struct StartFollow {
 
 /// Public state of a stream that follows public keys.
 #[derive(Default)]
-pub struct Follow(Mutex<Shown>);
+pub struct Follow {
+    shown: Mutex<Shown>,
+    pub(crate) latest_posts: Arc<LatestPosts>,
+}
 
 #[derive(Default)]
 struct Shown {
@@ -116,12 +137,17 @@ impl Follow {
         }
     }
 
+    /// Adds the events of a visit that has ended to the totals.
+    fn count_visit(&self, relay: &UpstreamRelay) {
+        self.shown().closed.add(relay);
+    }
+
     fn show_status(&self, status: FollowStatus) {
         self.shown().status = status;
     }
 
     fn shown(&self) -> MutexGuard<'_, Shown> {
-        self.0.lock()
+        self.shown.lock()
     }
 
     /// Follows until the token is cancelled. The relays' own tasks end a moment later.

@@ -1,8 +1,8 @@
 //! The authors requested from one relay: their groups, and the resulting queries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
-use nostr_gateway_pipeline::{SavedGroup, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{SavedGroup, follow_store::GroupPurpose, upstream_store::QueryPartId};
 use nostr_gateway_protocol::{
     Filter, PublicKey,
     context::{MENTION_KINDS, PROFILE_KINDS},
@@ -18,13 +18,20 @@ use crate::{
     relay_query::{QueryPart, RelayQuery, fingerprint},
 };
 
+/// A stream without history wants the answers to notes of this age.
+const ANSWERS_WITHOUT_HISTORY_S: u64 = 7 * 86_400;
+
 /// What should be requested from a relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PlannedQuery {
     /// Authors whose events are wanted, as far as the stream's filter matches them.
     pub notes: BTreeSet<PublicKey>,
-    /// Authors whose relay list is wanted.
+    /// Authors whose relay list is wanted, and with context their profile.
     pub lists: BTreeSet<PublicKey>,
+    /// Authors whose notes are read elsewhere, and get their answers here.
+    pub answers: BTreeSet<PublicKey>,
+    /// Other relays are chosen by these lists, so they go before the notes.
+    pub lists_first: bool,
     /// Whether the lists of the followed keys are wanted.
     pub follows: bool,
     /// Whether all events of these keys are wanted, and their mentions.
@@ -34,41 +41,97 @@ pub struct PlannedQuery {
 /// The authors that are requested from one relay.
 #[derive(Debug, Clone, Default)]
 pub struct RelayAuthors {
-    notes: Vec<Group>,
-    lists: Vec<Group>,
+    /// By [`GroupPurpose`].
+    groups: [Vec<Group>; 3],
+    lists_first: bool,
     follows: bool,
     own: bool,
+}
+
+/// What [`RelayAuthors::regroup`] has done.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Regrouped {
+    /// The groups must be saved before anything is requested, because cursors apply to the authors on disk.
+    pub has_changed: bool,
+    /// There is a new group for notes or answers.
+    pub has_new_authors: bool,
 }
 
 impl RelayAuthors {
     /// Adds a saved group.
     pub fn restore(&mut self, saved: SavedGroup) {
-        let groups = if saved.lists { &mut self.lists } else { &mut self.notes };
-        groups.push(Group { id: saved.id, authors: saved.authors });
+        self.groups[saved.purpose as usize].push(Group { id: saved.id, authors: saved.authors });
     }
 
-    /// Updates the groups. Returns whether they changed; they must then be saved before anything is
-    /// requested, because cursors apply to the authors on disk.
-    pub fn regroup(&mut self, wish: &PlannedQuery, now: u64) -> bool {
-        (self.follows, self.own) = (wish.follows, wish.own);
-        let notes = groups::regroup(&mut self.notes, &wish.notes, now);
-        let lists = groups::regroup(&mut self.lists, &wish.lists, now);
-        notes || lists
+    fn groups(&self, purpose: GroupPurpose) -> &[Group] {
+        &self.groups[purpose as usize]
+    }
+
+    pub fn authors(&self, purpose: GroupPurpose) -> impl Iterator<Item = &PublicKey> {
+        self.groups(purpose).iter().flat_map(|group| &group.authors)
+    }
+
+    /// Whether it is a relay of a timeline's owner.
+    pub const fn is_own(&self) -> bool {
+        self.own
+    }
+
+    pub fn regroup(&mut self, query: &PlannedQuery, now: u64) -> Regrouped {
+        self.lists_first = query.lists_first;
+        self.follows = query.follows;
+        self.own = query.own;
+        let mut regrouped = Regrouped::default();
+        for (purpose, authors) in [
+            (GroupPurpose::Notes, &query.notes),
+            (GroupPurpose::Lists, &query.lists),
+            (GroupPurpose::Answers, &query.answers),
+        ] {
+            let groups = &mut self.groups[purpose as usize];
+            let before = Vec::from_iter(groups.iter().map(|group| group.id));
+            regrouped.has_changed |= groups::regroup(groups, authors, now);
+            regrouped.has_new_authors |= purpose != GroupPurpose::Lists
+                && groups.iter().any(|group| !before.contains(&group.id));
+        }
+        regrouped
     }
 
     /// Format for the store.
     pub fn saved(&self, url: &str, open: bool) -> Vec<SavedGroup> {
-        let save = |groups: &[Group], lists: bool| {
-            let saved = groups.iter().map(|group| SavedGroup {
-                url: url.into(),
-                lists,
-                open,
-                id: group.id,
-                authors: group.authors.clone(),
-            });
-            saved.collect::<Vec<_>>()
+        let mut saved = Vec::new();
+        for purpose in GroupPurpose::ALL {
+            for Group { id, authors } in self.groups(purpose).iter().cloned() {
+                saved.push(SavedGroup { url: url.into(), purpose, open, id, authors });
+            }
+        }
+        saved
+    }
+
+    /// The authors whose notes are not among the `polled` queries.
+    pub fn live_authors(
+        &self,
+        config: &UpstreamConfig,
+        polled: &HashSet<QueryPartId>,
+    ) -> Vec<PublicKey> {
+        let stream = fingerprint(&config.filter);
+        let groups = self.groups(GroupPurpose::Notes).iter();
+        let live = groups.filter(|group| !polled.contains(&part(b"notes", stream, group.id)));
+        live.flat_map(|group| &group.authors).copied().collect()
+    }
+
+    /// The queries whose context alone is wanted.
+    fn answered(&self, config: &UpstreamConfig) -> Vec<QueryPart> {
+        let stream = fingerprint(&config.filter);
+        let history = match config.history_down() {
+            // These queries have no cursor that says when they began.
+            History::None => History::Seconds(ANSWERS_WITHOUT_HISTORY_S),
+            history => history,
         };
-        [save(&self.notes, false), save(&self.lists, true)].concat()
+        let queries = self.groups(GroupPurpose::Answers).iter().filter_map(|group| {
+            let filter = Filter { limit: None, ..narrowed(&config.filter, &group.authors)? };
+            let part = part(b"answers", stream, group.id);
+            Some(QueryPart { filter, concerning: None, history, part })
+        });
+        queries.filter(QueryPart::has_posts).collect()
     }
 
     /// The queries to the relay.
@@ -76,11 +139,12 @@ impl RelayAuthors {
         let mut wanted = Vec::new();
         // Another filter starts new backfills.
         let stream = fingerprint(&config.filter);
-        for group in &self.notes {
+        for group in self.groups(GroupPurpose::Notes) {
             let Some(filter) = narrowed(&config.filter, &group.authors) else { continue };
             let part = part(b"notes", stream, group.id);
             wanted.extend(QueryPart::with_requests(&filter, config.history_down(), part));
         }
+        let notes = wanted.len();
         let lists = |kinds: &[u16], authors: Vec<PublicKey>, part| QueryPart {
             filter: Filter {
                 kinds: Some(kinds.to_vec()),
@@ -118,17 +182,18 @@ impl RelayAuthors {
                     .into();
             }
         }
-        for group in &self.lists {
+        for group in self.groups(GroupPurpose::Lists) {
             let authors = group.authors.iter().copied().collect();
             let kinds: &[u16] = if config.context { &PROFILE_KINDS } else { &[RELAY_LIST] };
             wanted.push(lists(kinds, authors, part(b"lists", config.context.into(), group.id)));
         }
+        if self.lists_first {
+            wanted.rotate_left(notes);
+        }
         // Last, because years of them must not delay the lists.
         wanted.extend(own);
-        if config.context && wanted.iter().any(QueryPart::has_posts) {
-            wanted.push(QueryPart::requests_for_context());
-        }
-        RelayQuery { wanted, events_per_s: config.rates.down_events_per_s }
+        let answered = self.answered(config);
+        RelayQuery { wanted, answered, events_per_s: config.rates.down_events_per_s }
     }
 }
 
@@ -181,10 +246,10 @@ mod tests {
             notes: keys(&[2, 3]),
             lists: keys(&[2, 3, 4]),
             follows: true,
-            own: false,
+            ..PlannedQuery::default()
         };
-        assert!(asked.regroup(&wish, 1));
-        assert!(!asked.regroup(&wish, 2));
+        assert!(asked.regroup(&wish, 1).has_new_authors);
+        assert_eq!(asked.regroup(&wish, 2), Regrouped::default());
         let demand = asked.demand(&config(r#"{"kinds":[1],"limit":9}"#));
         let [notes, requests, follows, lists] = &demand.wanted[..] else { panic!("{demand:?}") };
         assert_eq!((authors(notes), notes.history), (vec![2, 3], History::Seconds(604_800)));

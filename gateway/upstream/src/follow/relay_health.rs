@@ -75,7 +75,7 @@ impl Healths {
     }
 
     /// Whether the network is down: several relays are away, and none is reached.
-    fn is_offline(&self) -> bool {
+    pub fn is_offline(&self) -> bool {
         let states = || self.records.values().map(|record| record.state);
         let away = states().filter(|state| matches!(state, State::Away { .. })).count();
         away >= OFFLINE_THRESHOLD && !states().any(|state| state == State::Reached)

@@ -22,6 +22,8 @@ use super::{
 const MAX_NAMED: usize = 20;
 /// and of relays.
 const MAX_RELAYS: usize = 50;
+/// The keys of people who are missing or only polled.
+const MAX_NAMED_PEOPLE: usize = 1_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -36,6 +38,8 @@ pub struct FollowStatus {
     pub stood_in: usize,
     /// Authors who are read from no relay.
     pub nowhere: usize,
+    /// Authors without a reachable relay on their list, be it open or visited.
+    pub without_relay: usize,
     /// Followed authors beyond the maximum.
     pub too_many: usize,
     /// Lists or relays have changed, and the choice of relays will follow.
@@ -51,12 +55,43 @@ pub struct FollowStatus {
     pub not_opened_in_all: usize,
     /// URLs on lists that are not used, by reason.
     pub refused_urls: BTreeMap<Cow<'static, str>, usize>,
+    pub visits: VisitStatus,
+    /// Followed people of whom no relay had a post, and none is stored. `None` until all relays were asked.
+    pub not_found: Option<NamedAuthors>,
+    /// The other authors without a live subscription at a relay that has their posts.
+    pub polled: Option<NamedAuthors>,
+}
+
+/// The relays that are not open, and are visited daily.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VisitStatus {
+    pub relays: usize,
+    /// Those whose visit is due or in flight, apart from retries.
+    pub pending: usize,
+    /// Those whose last visit has failed.
+    pub failed: usize,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NamedAuthors {
+    pub count: usize,
+    /// At most 1,000 of them.
+    pub keys: Vec<PublicKey>,
+}
+
+impl NamedAuthors {
+    pub(super) fn of(authors: &BTreeSet<PublicKey>) -> Self {
+        Self {
+            count: authors.len(),
+            keys: authors.iter().take(MAX_NAMED_PEOPLE).copied().collect(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct FollowedRelay {
     pub url: String,
-    /// `home`, `stand-in`, `fallback` or `discovery`.
+    /// `home`, `stand-in`, `fallback`, `inbox` or `discovery`.
     pub role: Cow<'static, str>,
     /// Authors who are read here because they list it.
     pub authors: usize,
@@ -98,6 +133,7 @@ const fn role(role: Role) -> &'static str {
         Role::Home => "home",
         Role::StandIn => "stand-in",
         Role::Fallback => "fallback",
+        Role::Inbox => "inbox",
     }
 }
 
@@ -139,14 +175,18 @@ impl StatusInput<'_> {
             at_home: count(&|place| place.homes.iter().any(is_reachable)),
             stood_in: count(&|place| !place.stand_ins.is_empty()),
             nowhere: count(&|place| !place.homes.iter().chain(&place.stand_ins).any(is_reachable)),
+            without_relay: count(&|place| {
+                !place.homes.iter().any(is_reachable)
+                    && place.why != Some(SubstitutionReason::TooFew)
+            }),
             too_many: author_lists.too_many(),
-            planning: false,
             without_follows: author_lists.without_follows().take(MAX_NAMED).copied().collect(),
             relays: self.relays(&away),
             exceptions: self.exceptions(&away),
             not_opened: self.not_opened(),
             not_opened_in_all: plan.left_out.len(),
             refused_urls: refused.map(|(why, urls)| (why.into(), urls)).collect(),
+            ..FollowStatus::default()
         }
     }
 

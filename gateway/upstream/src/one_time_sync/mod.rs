@@ -287,6 +287,7 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
         taken: Default::default(),
         observer: Box::new(move |outcome| counts.record(outcome)),
         refusals: Arc::new(RefusedEvents::new()),
+        latest_posts: None,
         private: parts.private.clone(),
         rate_limit: Pacer::with_rate(0).into(),
         too_early: Default::default(),

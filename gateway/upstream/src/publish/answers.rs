@@ -20,7 +20,7 @@ use nostr_gateway_sys::clock::unix_now;
 use tokio::time::Instant;
 
 use super::{PublishSelection, RelayPublisher, RelayPublisherConfig};
-use crate::context::DailyQuota;
+use crate::quota::DailyQuota;
 
 /// The events of an author that show whether the relay needs their profile.
 const MAX_AUTHOR_EVENTS: u64 = 100;

@@ -1,7 +1,10 @@
 //! Sends one event of a stream, unless it has left the store or was hidden while it waited.
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_pipeline::{EventReader, Receipt, Seq, StoreError};
+use nostr_gateway_pipeline::{
+    EventReader, Receipt, Seq, StoreError,
+    context::{OUTDATED, is_outdated},
+};
 use nostr_gateway_protocol::EventId;
 
 use super::{PublishSelection, RECHECK_AFTER, RelayPublisher, queue::QueuedEvent};
@@ -30,6 +33,9 @@ impl RelayPublisher {
                 return (seq, SendResult::Withheld(Withholding::Barred("its topic is private")));
             }
             let look_up = async {
+                if is_outdated(&*reader, &outgoing.event).await? {
+                    return Ok(Some(Withholding::Barred(OUTDATED)));
+                }
                 let has_waited = seq > 0 && since.elapsed() > RECHECK_AFTER;
                 let is_gone = has_waited && !is_in_log(&*reader, seq, &choice).await?;
                 Ok(is_gone.then_some(Withholding::Removed))

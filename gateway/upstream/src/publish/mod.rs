@@ -32,7 +32,7 @@ use super::{
     config::History,
     relays::{Connection, PublishRefusal, SendResult},
 };
-use crate::context::DailyQuota;
+use crate::quota::DailyQuota;
 pub use answers::AnswerSelection;
 use delivery::Sending;
 pub use explain::{StreamVerdict, explain};

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    mem,
     time::Duration,
 };
 
@@ -14,7 +15,7 @@ use tokio::{
 
 use super::{Signals, UpstreamRelay};
 use crate::{
-    backfill::{Backfill, BackfillError},
+    backfill::{BackfillError, LOOK_BACK_S},
     relay_query::{QueryPart, RelayQuery},
     relays::{Connection, RelayClientError},
 };
@@ -24,6 +25,8 @@ const MIN_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// How often queries without a live subscription are fetched.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a lasting connection looks back: for such queries, and at the whole history if that is due.
+const LOOK_BACK_INTERVAL_S: u64 = 86_400;
 
 impl UpstreamRelay {
     /// Returns when the connection is of no further use.
@@ -46,6 +49,10 @@ impl UpstreamRelay {
         let mut later: HashSet<QueryPartId> = HashSet::new();
         let mut again = Instant::now();
         let mut poll_at = Instant::now() + POLL_INTERVAL;
+        // Queries whose look-back is planned, and those whose context was started without a backfill.
+        let mut begun: HashSet<QueryPartId> = HashSet::new();
+        let mut looked_back_at = unix_now();
+        let mut lifted = self.source.intake.moderation().lifted();
         let mut failures = 0;
         // The text of the last one, which is shown until nothing fails any more.
         let mut failure: Option<String> = None;
@@ -64,54 +71,69 @@ impl UpstreamRelay {
                 }
                 done.clear();
                 later.clear();
+                begun.clear();
             }
             let is_anonymous = earlier.is_some();
-            let wanted = demand.borrow_and_update().wanted.clone();
+            let RelayQuery { wanted, answered, .. } = demand.borrow_and_update().clone();
             self.backfill.retain(&wanted);
-            let gaps = signals.take_gaps();
+            self.begin_queries(&wanted, &answered, &mut begun).await;
+            let mut gaps = signals.take_gaps();
+            let is_daily = unix_now().abs_diff(looked_back_at) >= LOOK_BACK_INTERVAL_S;
+            let has_lifted_ban = lifted.has_changed().unwrap_or(false);
+            if is_daily || has_lifted_ban {
+                lifted.mark_unchanged();
+                let since = if is_daily {
+                    Some(mem::replace(&mut looked_back_at, unix_now()))
+                } else {
+                    None
+                };
+                gaps.extend(self.plan_look_backs(&wanted, since).await);
+            }
+            if has_lifted_ban && let Some(context) = &self.source.context {
+                context.look_back();
+            }
             done.retain(|part| {
                 !gaps.contains(part) && wanted.iter().any(|wanted| wanted.part == *part)
             });
             later.retain(|part| wanted.iter().any(|wanted| wanted.part == *part));
-            let todo: Vec<&QueryPart> =
-                wanted.iter().filter(|wanted| !done.contains(&wanted.part)).collect();
+            // What was missed comes before what may be late.
+            let (fetched, mut todo): (Vec<&QueryPart>, Vec<&QueryPart>) =
+                wanted.iter().partition(|wanted| done.contains(&wanted.part));
+            todo.extend(fetched.iter().filter(|wanted| self.backfill.must_look_back(wanted.part)));
             self.status_tracker.catch_up(|status| {
                 status.parts = wanted.len();
                 status.done = wanted.len() - todo.len();
             });
-            if todo.is_empty() {
-                if !is_logged && !wanted.is_empty() {
-                    self.report_complete();
-                    is_logged = true;
-                }
-                is_busy = false;
-                signals.set_idle(true);
-                tokio::select! {
-                    () = changed(&mut demand) => {}
-                    () = signals.gap() => {}
-                    () = client.authenticated(), if is_anonymous => {}
-                    () = sleep_until(poll_at) => poll(&mut poll_at, signals, &mut done),
-                }
-                continue;
+            if todo.is_empty() && !is_logged && !wanted.is_empty() {
+                self.report_complete();
+                is_logged = true;
             }
             let Some(next) = todo.iter().find(|wanted| !later.contains(&wanted.part)) else {
-                // Meanwhile, a sole subscription can be used for live events.
+                // A sole subscription can be used for live events now.
                 is_busy = false;
                 signals.set_idle(true);
                 tokio::select! {
                     () = changed(&mut demand) => {}
                     () = signals.gap() => {}
                     () = client.authenticated(), if is_anonymous => {}
-                    () = sleep_until(again) => later.clear(),
-                    () = sleep_until(poll_at) => poll(&mut poll_at, signals, &mut done),
+                    Ok(()) = lifted.changed() => lifted.mark_changed(),
+                    () = sleep_until(again), if !todo.is_empty() => later.clear(),
+                    // Queries without a live subscription are fetched again, even while others fail.
+                    () = sleep_until(poll_at) => {
+                        poll_at = Instant::now() + POLL_INTERVAL;
+                        // Read only now: a sole subscription opens only while nothing is fetched.
+                        let polled = self.polled();
+                        done.retain(|part| !polled.contains(part));
+                    }
                 }
                 continue;
             };
-            if !std::mem::replace(&mut is_busy, true) {
+            if !mem::replace(&mut is_busy, true) {
                 signals.set_fetched_at(unix_now());
             }
             signals.set_idle(false);
-            is_logged &= todo.iter().all(|wanted| signals.not_live().contains(&wanted.part));
+            let polled = self.polled();
+            is_logged &= todo.iter().all(|wanted| polled.contains(&wanted.part));
             if let Some(earlier) = &mut earlier {
                 earlier.retain(|part, _| wanted.iter().any(|wanted| wanted.part == *part));
                 if let Ok(coverage) = self.backfill.coverage(next.part).await {
@@ -119,14 +141,16 @@ impl UpstreamRelay {
                     earlier.entry(next.part).or_insert(spans);
                 }
             }
-            let catch_up = Backfill {
-                client,
-                source: &self.source,
-                backfill: &self.backfill,
-                status_tracker: &self.status_tracker,
-            };
+            let backfill = self.backfill_on(client);
+            let is_looking_back = done.contains(&next.part);
             // Boxed, because most of the time there is nothing to fetch.
-            let fetching = Box::pin(catch_up.part(next));
+            let fetching = Box::pin(async {
+                if is_looking_back {
+                    backfill.look_back(next).await
+                } else {
+                    backfill.part(next).await
+                }
+            });
             let fetched = tokio::select! {
                 fetched = fetching => fetched,
                 () = until_unwanted(&mut demand, next) => continue,
@@ -139,7 +163,7 @@ impl UpstreamRelay {
                     {
                         context.mark_backfilled(next.part);
                     }
-                    if signals.not_live().contains(&next.part) {
+                    if self.polled.lock().contains(&next.part) {
                         // Counted from the end, so that a sole subscription is live in between.
                         poll_at = Instant::now() + POLL_INTERVAL;
                     }
@@ -169,6 +193,49 @@ impl UpstreamRelay {
         }
     }
 
+    /// Prepares the queries that are new on this connection. If the store fails, the next call tries again.
+    async fn begin_queries(
+        &self,
+        wanted: &[QueryPart],
+        answered: &[QueryPart],
+        begun: &mut HashSet<QueryPartId>,
+    ) {
+        begun.retain(|part| wanted.iter().chain(answered).any(|query| query.part == *part));
+        for query in wanted {
+            if !begun.contains(&query.part) && self.backfill.plan_reconnect(query).await.is_ok() {
+                begun.insert(query.part);
+            }
+        }
+        let Some(context) = &self.source.context else { return };
+        for QueryPart { part, .. } in answered {
+            if begun.insert(*part) {
+                context.mark_backfilled(*part);
+            }
+        }
+    }
+
+    /// Returns the queries that must look back. They are backfilled first, because NIP-77 may make it needless.
+    /// Those without a live subscription read the time again that they have polled since `polled_since`.
+    async fn plan_look_backs(
+        &self,
+        wanted: &[QueryPart],
+        polled_since: Option<u64>,
+    ) -> Vec<QueryPartId> {
+        let polled = self.polled();
+        let span = polled_since
+            .map(|since| Span { from: since.saturating_sub(LOOK_BACK_S), until: unix_now() });
+        let mut parts = Vec::new();
+        for query in wanted {
+            let span = if polled.contains(&query.part) { span } else { None };
+            // The store logs why it fails.
+            let _ = self.backfill.plan_look_back(query, span).await;
+            if self.backfill.must_look_back(query.part) {
+                parts.push(query.part);
+            }
+        }
+        parts
+    }
+
     fn report_complete(&self) {
         let (stream, url) = (&*self.source.stream, &*self.source.url);
         let mut summary = None;
@@ -188,14 +255,6 @@ impl UpstreamRelay {
         tracing::warn!(stream, url, why, pause_s, "backfill failed; retrying");
         self.status_tracker.report_gap(why);
     }
-}
-
-/// Queries without a live subscription are fetched again, even while others fail.
-fn poll(at: &mut Instant, signals: &Signals, done: &mut HashSet<QueryPartId>) {
-    *at = Instant::now() + POLL_INTERVAL;
-    // Read only now: a sole subscription opens only while nothing is fetched.
-    let not_live = signals.not_live();
-    done.retain(|part| !not_live.contains(part));
 }
 
 /// Whether the relay allows only one subscription; then live events come after the backfill.

@@ -26,7 +26,7 @@ use crate::{
     backfill::Pending,
     config::History,
     intake::IntakeBatch,
-    relay_query::{self, RelayQuery},
+    relay_query::RelayQuery,
     relays::{Connection, Diagnosis, RelayClientError, Reply, RequestLimits, Subscription},
 };
 use refusals::{Refusal, describe};
@@ -117,8 +117,7 @@ impl UpstreamRelay {
             quiet_retries: 0,
             renewals: 0,
             diagnosis: None,
-            // Many relays refuse the requests of all authors.
-            apart: HashSet::from([relay_query::OF_REQUESTS]),
+            apart: HashSet::new(),
             limits: client.limits(),
             limits_changed: client.relay().limits_changed(),
         };
@@ -300,10 +299,7 @@ impl LiveSubscriptions<'_> {
             filters.extend(pieces.into_iter().map(|piece| (wanted.part, piece)));
         }
         self.open.retain(|open| !open.is_silent);
-        self.apart.retain(|part| {
-            *part == relay_query::OF_REQUESTS
-                || demand.wanted.iter().any(|wanted| wanted.part == *part)
-        });
+        self.apart.retain(|part| demand.wanted.iter().any(|wanted| wanted.part == *part));
         self.wanted.clone_from(&filters);
         self.open.retain(|open| open.filters.iter().any(|filter| filters.contains(filter)));
         let missing = filters
@@ -322,8 +318,12 @@ impl LiveSubscriptions<'_> {
             groups
         };
         let mut groups = grouped(missing);
-        if self.open.len() + groups.len() > allowed && !self.open.is_empty() {
-            // Regrouped, they may need fewer subscriptions. Events that are missed meanwhile are fetched.
+        // Each regrouping sends all filters again, which a guest cannot afford whenever it gets a new author.
+        let is_worth_it = !self.client.is_guest()
+            || self.open.len() > allowed
+            || grouped(filters.clone()).len() <= allowed;
+        if self.open.len() + groups.len() > allowed && !self.open.is_empty() && is_worth_it {
+            // Regrouped, they may need fewer subscriptions. Events that are missed in between are fetched.
             let open = std::mem::take(&mut self.open);
             self.signals.missed(open.iter().flat_map(|open| &open.filters).map(|(part, _)| *part));
             drop(open);
@@ -335,7 +335,7 @@ impl LiveSubscriptions<'_> {
             .flatten()
             .map(|(part, _)| *part)
             .collect();
-        self.signals.set_not_live(left_out);
+        *self.relay.polled.lock() = left_out;
         let is_sole = has_sole_subscription(self.client);
         for group in groups.into_iter().take(allowed - self.open.len()) {
             let from = self.signals.fetched_at().saturating_sub(OVERLAP);

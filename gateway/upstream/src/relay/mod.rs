@@ -5,23 +5,27 @@ mod backfill;
 mod early_events;
 mod live;
 mod signals;
+mod visit;
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use futures_util::future::OptionFuture;
 use nostr_gateway_pipeline::{
     EventReader, PrivateTopics, Target,
     metrics::Metrics,
-    upstream_store::{StreamRelay, UpstreamStore},
+    upstream_store::{QueryPartId, StreamRelay, UpstreamStore},
 };
-use nostr_gateway_protocol::TopicName;
+use nostr_gateway_protocol::{TopicName, context::Want};
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer, tasks::Tasks};
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    backfill::BackfillState,
+    backfill::{Backfill, BackfillState},
+    follow::LatestPosts,
     intake::{Intake, IntakeSource},
+    quota::DailyQuota,
     refused_events::RefusedEvents,
     relay_query::RelayQuery,
     relay_status::{RelayState, RelayStatus, RelayStatusTracker},
@@ -30,6 +34,7 @@ use super::{
 };
 use crate::context::RelayContext;
 use signals::Signals;
+pub use visit::VisitError;
 
 /// How many ids of received events are remembered at least, if events are also sent to the relay.
 const SEEN: usize = 8_192;
@@ -50,6 +55,9 @@ pub struct StartRelay {
     pub up: bool,
     /// Shared by the relays of the stream.
     pub refusals: Arc<RefusedEvents>,
+    pub look_back_quota: Arc<DailyQuota>,
+    /// `None` if the relays are configured.
+    pub latest_posts: Option<Arc<LatestPosts>>,
     pub private: PrivateTopics,
     pub remote: Arc<RemoteRelay>,
     pub access: Access,
@@ -66,6 +74,8 @@ pub struct UpstreamRelay {
     pub(crate) backfill: BackfillState,
     status_tracker: RelayStatusTracker,
     demand: watch::Receiver<RelayQuery>,
+    /// Queries without a live subscription, because the relay allows too few.
+    polled: Mutex<HashSet<QueryPartId>>,
     pub(crate) remote: Arc<RemoteRelay>,
     pub(crate) access: Access,
     pub(crate) tasks: Tasks,
@@ -83,6 +93,8 @@ impl UpstreamRelay {
             demand,
             up,
             refusals,
+            look_back_quota,
+            latest_posts,
             private,
             remote,
             access,
@@ -108,13 +120,15 @@ impl UpstreamRelay {
                 taken: Default::default(),
                 observer: Box::new(|_| {}),
                 refusals,
+                latest_posts,
                 private,
                 rate_limit,
                 too_early: Default::default(),
             },
-            backfill: BackfillState::new(key, store, reader),
+            backfill: BackfillState::new(key, store, reader, look_back_quota),
             status_tracker: RelayStatusTracker::new(),
             demand,
+            polled: Mutex::default(),
             remote,
             access,
             tasks,
@@ -163,6 +177,27 @@ impl UpstreamRelay {
         }
     }
 
+    /// Whether it is being read, and has met no problem. Polling does not count.
+    pub fn is_backfilling(&self) -> bool {
+        self.status_tracker.is_backfilling(!self.polled.lock().is_empty())
+    }
+
+    pub fn is_away(&self) -> bool {
+        self.status_tracker.state() == RelayState::Away
+    }
+
+    /// The queries that are fetched at intervals, because the relay allows too few subscriptions.
+    pub fn polled(&self) -> HashSet<QueryPartId> {
+        self.polled.lock().clone()
+    }
+
+    /// Requests these events as context, unless they are stored by then.
+    pub fn look_up(&self, wants: Vec<Want>) {
+        if let Some(context) = &self.source.context {
+            context.add_forwarded(&wants.into());
+        }
+    }
+
     /// Runs until the token is cancelled.
     pub async fn run(self: Arc<Self>, token: CancellationToken) {
         tokio::select! {
@@ -177,6 +212,15 @@ impl UpstreamRelay {
             self.status_tracker.lost(&client);
         }
         self.status_tracker.set(RelayState::Ended);
+    }
+
+    fn backfill_on<'a>(&'a self, client: &'a Connection) -> Backfill<'a> {
+        Backfill {
+            client,
+            source: &self.source,
+            backfill: &self.backfill,
+            status_tracker: &self.status_tracker,
+        }
     }
 
     /// Never returns.
@@ -236,6 +280,7 @@ impl UpstreamRelay {
     async fn connected(&self, client: Connection) -> Unavailable {
         self.source.taken.reset();
         self.status_tracker.connected(&client);
+        self.polled.lock().clear();
         let signals = Signals::default();
         signals.set_fetched_at(unix_now());
         self.source.context.iter().for_each(|context| context.reset());

@@ -19,8 +19,6 @@ pub(super) struct Signals {
     fetched_at: AtomicU64,
     /// Queries whose events may have been missed since.
     gaps: Mutex<HashSet<QueryPartId>>,
-    /// Queries without a live subscription, because the relay allows too few.
-    not_live: Mutex<HashSet<QueryPartId>>,
     gap: Notify,
 }
 
@@ -74,13 +72,5 @@ impl Signals {
     /// Waits until events may have been missed.
     pub async fn gap(&self) {
         self.gap.notified().await;
-    }
-
-    pub fn set_not_live(&self, parts: HashSet<QueryPartId>) {
-        *self.not_live.lock() = parts;
-    }
-
-    pub fn not_live(&self) -> HashSet<QueryPartId> {
-        self.not_live.lock().clone()
     }
 }

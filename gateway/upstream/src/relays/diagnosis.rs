@@ -148,6 +148,9 @@ impl Prober<'_> {
             return Ok(Diagnosis::Passed);
         }
         let control = self.connection.link().usage.lock().accepted_filter.clone();
+        if control.is_none() && self.is_closed_to_guests().await? {
+            return Ok(Diagnosis::RefusesAll);
+        }
         if let Some(control) = control
             && !self.accepts(&[control]).await?
         {
@@ -157,6 +160,19 @@ impl Prober<'_> {
             return Ok(Diagnosis::RefusesAll);
         }
         self.bisect_filters().await
+    }
+
+    /// Whether the relay demands access even for profiles and notes. Bisection would take all of a guest's requests.
+    async fn is_closed_to_guests(&self) -> Result<bool, Interruption> {
+        if !self.connection.is_guest() || !self.refused.cause.demands_access() {
+            return Ok(false);
+        }
+        for kind in [0, 1] {
+            if self.accepts(&[Filter { kinds: Some(vec![kind]), ..Filter::default() }]).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Probes have the lowest `limit`, so it may have been the only difference.

@@ -125,6 +125,7 @@ impl Fetch<'_> {
                         self.fit_again();
                         continue;
                     }
+                    self.connection.relay().save_limits().await;
                     self.is_exhaustive = is_exhaustive && self.answered_requests == 0;
                     self.answered_requests += 1;
                     self.advance(count);

@@ -50,6 +50,11 @@ impl Cause {
         matches!(self, Self::Closed(text) if !text.starts_with("error:"))
     }
 
+    /// Whether the relay serves only members, or those who have authenticated.
+    pub(super) fn demands_access(&self) -> bool {
+        matches!(self, Self::Closed(text) if text.starts_with("restricted:") || text.starts_with("auth-required:"))
+    }
+
     /// Whether the relay says that too many subscriptions are open.
     pub(super) fn names_subscriptions(&self) -> bool {
         self.text().is_some_and(names_subscriptions)

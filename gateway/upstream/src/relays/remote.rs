@@ -7,6 +7,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::upstream_store::SavedLimit;
+use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
 use tokio::{
@@ -18,7 +19,7 @@ use super::{
     Access, Reached, Services,
     client::NoticeKind,
     connect::Connections,
-    limits::{LearnedLimits, Limit},
+    limits::{LIMIT_TTL, LearnedLimits, Limit},
     losses::LostEvents,
     pacing::{Lane, Pacing},
     refusal::{is_rate_limit, wording},
@@ -31,6 +32,8 @@ const UNUSED_AFTER: Duration = Duration::from_secs(2 * 3_600);
 /// Requests that look for limits: at once, and per second.
 const PROBE_ALLOWANCE: (f64, f64) = (100.0, 1.0 / 60.0);
 const MAX_HARMLESS_NOTICES: usize = 8;
+/// Begins the saved name of a length that the relay has served.
+const MATCHED: &str = "matched ";
 
 /// One relay. [`Self::connect`] leads to everything else.
 pub struct RemoteRelay {
@@ -158,6 +161,18 @@ impl RemoteRelay {
         self.report_limits_changed();
     }
 
+    /// Records that a filter has returned an event. It is saved like a limit, so that a restart need not test
+    /// hundreds of relays again.
+    pub(super) fn record_match(&self, identity: &str, filter: &Filter) {
+        let longer = self.treatment(identity).lock().trusted_lengths.record_match(filter);
+        self.unsaved.lock().extend(longer.into_iter().map(|(limit, len)| SavedLimit {
+            identity: identity.to_owned(),
+            name: format!("{MATCHED}{}", limit.name()),
+            max: len as u64,
+            expires_at: unix_now() + LIMIT_TTL.as_secs(),
+        }));
+    }
+
     pub(super) fn report_limits_changed(&self) {
         self.limits_changed.send_replace(());
     }
@@ -179,8 +194,14 @@ impl RemoteRelay {
             // The store logs why it fails, and the limits are learned again.
             let saved = self.services.store.relay_limits(self.url.clone()).await;
             for SavedLimit { identity, name, max, expires_at } in saved.unwrap_or_default() {
-                if let (Some(limit), Ok(max)) = (Limit::named(&name), usize::try_from(max)) {
-                    self.treatment(&identity).lock().limits.set(limit, max, expires_at);
+                let Ok(max) = usize::try_from(max) else { continue };
+                let treatment = self.treatment(&identity);
+                if let Some(limit) = Limit::named(&name) {
+                    treatment.lock().limits.set(limit, max, expires_at);
+                } else if let Some(limit) = name.strip_prefix(MATCHED).and_then(Limit::named)
+                    && expires_at > unix_now()
+                {
+                    treatment.lock().trusted_lengths.restore(limit, max);
                 }
             }
         };

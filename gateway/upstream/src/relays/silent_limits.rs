@@ -22,7 +22,7 @@ const SHORT_LIST_OF_KEYS: usize = 100;
 /// The limit of the SQL stores that khatru and relayer use.
 const USUAL_TAG_VALUES: usize = 100;
 /// Events that are read to find one with the tags of a filter.
-const CANDIDATES: u64 = 20;
+const CANDIDATES: u64 = 5;
 
 /// The lengths of lists for which an empty answer of the relay is believed.
 #[derive(Default)]
@@ -34,11 +34,22 @@ pub(super) struct TrustedLengths {
 }
 
 impl TrustedLengths {
-    pub fn record_match(&mut self, filter: &Filter) {
+    /// Returns the lengths that were not trusted before.
+    pub fn record_match(&mut self, filter: &Filter) -> Vec<(Limit, usize)> {
+        let mut longer = Vec::new();
         for list in List::all_of(filter) {
             let longest = self.matched.entry(Limit::of(list)).or_default();
-            *longest = list.len(filter).max(*longest);
+            if list.len(filter) > short_len(list).max(*longest) {
+                *longest = list.len(filter);
+                longer.push((Limit::of(list), *longest));
+            }
         }
+        longer
+    }
+
+    /// Adds a length that has matched in an earlier run.
+    pub fn restore(&mut self, limit: Limit, len: usize) {
+        self.matched.insert(limit, len);
     }
 
     /// The lists of the filter that may be too long.
@@ -57,13 +68,16 @@ impl TrustedLengths {
 
     fn longest(&self, list: List) -> usize {
         let limit = Limit::of(list);
-        let short = match list {
-            List::Kinds | List::Tag(_) => SHORT_LIST,
-            List::Ids | List::Authors => SHORT_LIST_OF_KEYS,
-        };
         let matched = self.matched.get(&limit).copied().unwrap_or(0);
         let tested = self.tested.get(&limit).map_or(0, |(len, _)| *len);
-        short.max(matched).max(tested)
+        short_len(list).max(matched).max(tested)
+    }
+}
+
+const fn short_len(list: List) -> usize {
+    match list {
+        List::Kinds | List::Tag(_) => SHORT_LIST,
+        List::Ids | List::Authors => SHORT_LIST_OF_KEYS,
     }
 }
 

@@ -199,7 +199,9 @@ impl Subscription {
         self.stored_event_at = None;
         for (filter, is_matched) in self.filters.iter().zip(std::mem::take(&mut self.is_matched)) {
             if is_matched {
-                self.connection.treatment().lock().trusted_lengths.record_match(filter);
+                self.connection
+                    .relay()
+                    .record_match(&self.connection.link().access.identity(), filter);
             } else {
                 self.unmatched.push(filter.clone());
             }

@@ -158,7 +158,9 @@ async fn locally_rejected_events_are_fetched_only_once() {
         gateway.has_exactly(name, &[&wanted[..], &missed[..]].concat()).await;
         gateway.wait_for_relay(name, is_caught_up).await;
         let again = relay.counts().events_sent - before;
-        assert!(again <= 10, "{name}: {again} were sent for one that was missing");
+        // Without NIP-77, looking back reads the last six hours again.
+        let max = if *name == "paging" { 1_550 } else { 10 };
+        assert!(again <= max, "{name}: {again} were sent for one that was missing");
     }
 }
 

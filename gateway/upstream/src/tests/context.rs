@@ -19,7 +19,7 @@ use super::{Gateway, Relay, events, gateway::PRIVATE_TOPIC, scripted::Script, st
 const OLD_S: u64 = 90 * 86_400;
 const CATS: &[&str] = &["t", "cats"];
 
-fn aged(keys: &Keys, kind: u16, tags: &[&[&str]], age_s: u64) -> Event {
+pub fn aged(keys: &Keys, kind: u16, tags: &[&[&str]], age_s: u64) -> Event {
     events::event(keys, kind, "", tags, events::now() - age_s)
 }
 
@@ -86,12 +86,11 @@ async fn stored_notes_get_their_context_when_it_is_turned_on_and_after_a_pause()
     sleep(Duration::from_secs(10 * 86_400)).await;
     wanted.push(answer(&Keys::generate(), 1, &threads[0].note, 9 * 86_400));
     relay.store(wanted.last().unwrap());
-    let before = relay.counts().requests.len();
+    wanted.push(answer(&Keys::generate(), 1, &threads[1].note, 9 * 86_400));
+    relay.store(wanted.last().unwrap());
     gateway.apply(&[bridge(&relay, json!({}))]).await;
     complete(&gateway).await;
     gateway.has_exactly("town", &wanted).await;
-    let requests = json!(relay.counts().requests.split_off(before)).to_string();
-    assert!(!requests.contains(&threads[1].note.id.to_hex()), "an old note was requested again");
 }
 
 #[tokio::test(start_paused = true)]

@@ -43,6 +43,7 @@ async fn substitutes_replace_a_dead_relay_until_it_returns() {
     first.go_offline();
     let mut all =
         vec![events::note(&ann, "at the second relay"), events::note(&bob, "at the last")];
+    first.store(&all[0]);
     second.store(&all[0]);
     last.store(&all[1]);
     gateway

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
-    Candidate, Context, Decision, Direction, Ingest, JoinedTopics, MemorySecrets, Origin, Outcome,
-    Policy, PolicyWorker, PrivateTopics, Routes, Routing, ScanItem, Scope, StartIngest, Target,
-    Withheld, config::LimitsConfig, metrics::Metrics,
+    Candidate, Context, Decision, Direction, Ingest, JoinedTopics, MemorySecrets, Moderation,
+    Origin, Outcome, Policy, PolicyWorker, PrivateTopics, Role, Routes, Routing, ScanItem, Scope,
+    StartIngest, Target, Withheld, config::LimitsConfig, metrics::Metrics, moderation::Change,
 };
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName, VerifiedEvent, limits::Limits};
 use nostr_gateway_store::{StorageConfig, Store, StoreSetup};
@@ -63,9 +63,11 @@ impl Gateway {
         let store = Arc::new(store);
         let mut options = RelayClientOptions::new(limits.max_event_bytes);
         options.connector = Some(relay::connect);
+        let moderation = in_no_time(Box::pin(Moderation::load(Box::new(store.moderation()))));
+        let moderation = moderation.await.unwrap();
         let ingest = Ingest::start(StartIngest {
             limits,
-            moderation: Arc::default(),
+            moderation: Arc::new(moderation),
             routing: Arc::new(Routing::new(Routes::default(), joined.clone(), private.clone())),
             own_urls: Default::default(),
             writer: store.clone(),
@@ -110,6 +112,10 @@ impl Gateway {
         self.streams.apply(&configs).await.unwrap();
     }
 
+    pub async fn change_rules(&self, change: Change) {
+        in_no_time(Box::pin(self.setup.ingest.moderation().change(change))).await.unwrap();
+    }
+
     /// Publishes events as a client of the topic `town`.
     pub async fn publish(&self, events: &[Event]) {
         let address = [127, 0, 0, 1].into();
@@ -142,9 +148,26 @@ impl Gateway {
 
     /// The sorted ids of the events in a topic that match a filter.
     pub async fn ids(&self, name: &str, filter: Value) -> Vec<String> {
+        self.ids_in(Scope::Topic(topic(name)), filter).await
+    }
+
+    /// How many of these events are stored, in a topic or not.
+    pub async fn count_stored(&self, all: &[Event]) -> usize {
+        self.ids_in(Scope::All, json!({"ids": events::ids(all)})).await.len()
+    }
+
+    /// Waits until all these events are stored.
+    pub async fn has_stored(&self, all: &[Event]) {
+        eventually(async || match self.count_stored(all).await {
+            count if count == all.len() => Ok(()),
+            count => Err(format!("{count} of {}: {}", all.len(), json!(self.streams.status()))),
+        })
+        .await;
+    }
+
+    pub async fn ids_in(&self, scope: Scope, filter: Value) -> Vec<String> {
         let filter = Filter { limit: Some(10_000), ..Filter::parse(&filter.to_string()).unwrap() };
-        let scope = Scope::Topic(topic(name));
-        let mut scan = self.setup.reader.scan(vec![filter], scope, Arc::default());
+        let mut scan = self.setup.reader.scan(vec![filter], scope, Arc::new(Role::Program.into()));
         let mut ids = Vec::new();
         while let Some(item) = scan.next().await {
             match item {

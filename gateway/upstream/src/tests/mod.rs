@@ -10,6 +10,7 @@ mod context;
 mod follow;
 mod gateway;
 mod habits;
+mod late_events;
 mod live;
 mod lost_connections;
 mod misbehaving_relays;
@@ -27,6 +28,7 @@ mod scripted;
 #[path = "../../../../tests/src/events.rs"]
 mod signed_events;
 mod sync;
+mod timeline;
 
 use std::time::Duration;
 

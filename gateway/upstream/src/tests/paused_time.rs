@@ -20,7 +20,8 @@ use nostr_gateway_pipeline::{
     Receipt, SavedGroup, Scan, ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds,
     UpstreamStore, Viewer,
     context::ByReference,
-    upstream_store::{QueryPartId, SavedLimit},
+    follow_store::RelayPostTimes,
+    upstream_store::{LiftedBan, QueryPartId, SavedLimit},
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, TopicName, kinds::TopicPart, references::Reference,
@@ -150,6 +151,7 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
         publish_cursor(key: StreamRelay) -> Option<PublishCursor>;
         save_publish_cursor(key: StreamRelay, at: PublishCursor, dropped: Vec<DroppedEvent>) -> ();
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
+        lifted_bans(after: u64) -> Vec<(u64, LiftedBan)>;
         dropped(stream: Arc<str>) -> Vec<DroppedEvent>;
         add_to_quota(name: String, day: u64, bytes: u64) -> u64;
         relay_limits(url: Arc<str>) -> Vec<SavedLimit>;
@@ -163,5 +165,7 @@ impl<T: FollowStore> FollowStore for Instantaneous<T> {
     forward! {
         groups(stream: Arc<str>) -> Vec<SavedGroup>;
         regrouped(stream: Arc<str>, relays: Vec<Arc<str>>, groups: Vec<SavedGroup>) -> ();
+        latest_posts(stream: Arc<str>) -> RelayPostTimes;
+        save_latest_posts(stream: Arc<str>, relays: RelayPostTimes) -> ();
     }
 }

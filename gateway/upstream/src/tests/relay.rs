@@ -42,7 +42,11 @@ pub struct Relay(Rc<ScriptedRelay>);
 
 impl Relay {
     pub fn new(script: Script, events: &[Event]) -> Self {
-        let relay = Self(Rc::new(ScriptedRelay::in_memory(script, events)));
+        Self::of(Rc::new(ScriptedRelay::in_memory(script, events)))
+    }
+
+    pub fn of(relay: Rc<ScriptedRelay>) -> Self {
+        let relay = Self(relay);
         relay.go_online();
         relay
     }

@@ -167,7 +167,7 @@ impl Session {
         for stored in found {
             let frame = format!(r#"["EVENT","{name}",{}]"#, stored.json);
             self.socket.feed(Message::text(frame)).await.map_err(|_| Disconnected)?;
-            self.shared.counts.add(|counts| counts.events_sent += 1);
+            self.shared.counts.add(|counts| counts.record_sent(&stored.json));
         }
         self.socket.flush().await.map_err(|_| Disconnected)
     }

@@ -176,11 +176,7 @@ impl<'a> Cover<'a> {
         })
     }
 
-    fn is_worth_opening(&self, gain: Gain) -> bool {
-        gain.first > 0 || gain.further >= self.limits.worth_a_second.max(1)
-    }
-
-    /// Opens relays, the best first, while there is room and they are worth it.
+    /// Opens relays, the best first, while there is room and an author gains by them.
     fn grow(&mut self) -> bool {
         let mut gains = self.gains();
         let mut grown = false;
@@ -188,7 +184,7 @@ impl<'a> Cover<'a> {
             let Some(relay) = self.best(&gains, |relay| self.has_room_at_host(relay)) else {
                 break;
             };
-            if !self.is_worth_opening(gains[relay]) {
+            if gains[relay] == Gain::default() {
                 break;
             }
             self.open(relay);
@@ -242,12 +238,11 @@ impl<'a> Cover<'a> {
         })
     }
 
-    /// Closes relays that are no longer needed. A relay stays open for fewer authors than it is opened for,
-    /// so that one author who changes a list does not open and close it in turn.
+    /// Closes relays that are no longer needed.
     fn prune(&mut self) -> bool {
         let mut pruned = false;
         while let Some((loss, relay)) = self.least() {
-            if loss.first > 0 || loss.further * 2 >= self.limits.worth_a_second.max(1) {
+            if loss != Gain::default() {
                 break;
             }
             self.close(relay);
@@ -299,7 +294,7 @@ impl<'a> Cover<'a> {
         let closed = (0..self.open.len()).filter(|relay| !self.open[*relay]);
         let left_out = closed.map(|relay| {
             let gain = gains[relay];
-            let why = if !self.is_worth_opening(gain) {
+            let why = if gain == Gain::default() {
                 WhyLeftOut::NotNeeded
             } else if self.has_room_at_host(relay) {
                 WhyLeftOut::NoRoom

@@ -7,6 +7,7 @@
 
 mod cover;
 mod graph;
+mod inboxes;
 mod substitutes;
 #[cfg(test)]
 mod tests;
@@ -31,8 +32,6 @@ pub struct Limits {
     pub per_author: usize,
     /// Relays of one host, whatever their ports and paths.
     pub per_host: usize,
-    /// Minimum number of authors for opening a relay that only adds redundancy for them.
-    pub worth_a_second: usize,
     /// Delay before other relays from the authors' lists substitute an unreachable one.
     pub stand_in_after: Duration,
     /// Delay before a fallback relay substitutes an unreachable one.
@@ -45,7 +44,6 @@ impl Default for Limits {
             relays: 30,
             per_author: 2,
             per_host: 4,
-            worth_a_second: 3,
             stand_in_after: Duration::from_secs(15),
             fall_back_after: Duration::from_secs(60),
         }
@@ -77,6 +75,8 @@ pub enum KnownRelayList {
 #[derive(Debug, Clone, Copy)]
 pub struct PlanInput<'a> {
     pub authors: &'a BTreeMap<PublicKey, KnownRelayList>,
+    /// Where the answers to each author go; empty if they are not wanted.
+    pub read_relays: &'a BTreeMap<PublicKey, Vec<RelayAddress>>,
     /// Relays that are not in here are [`RelayHealth::Good`].
     pub health: &'a BTreeMap<RelayAddress, RelayHealth>,
     /// The operator's relays for authors who have none, in order.
@@ -86,6 +86,13 @@ pub struct PlanInput<'a> {
     pub limits: Limits,
     /// The current plan.
     pub current: &'a Plan,
+}
+
+impl PlanInput<'_> {
+    /// The connections that are reserved for authors without a home.
+    fn kept_for_fallback(&self) -> usize {
+        self.fallback.len().min(self.limits.per_author)
+    }
 }
 
 /// Why an author is not read from homes alone, the worst reason first.
@@ -137,6 +144,8 @@ pub enum Role {
     StandIn,
     /// It is used for authors who have no relay.
     Fallback,
+    /// It is open only for the answers to authors who read there.
+    Inbox,
 }
 
 /// One relay to open.
@@ -145,6 +154,12 @@ pub struct PlannedRelay {
     pub role: Role,
     pub homes: BTreeSet<PublicKey>,
     pub stand_ins: BTreeSet<PublicKey>,
+}
+
+impl PlannedRelay {
+    const fn new(role: Role) -> Self {
+        Self { role, homes: BTreeSet::new(), stand_ins: BTreeSet::new() }
+    }
 }
 
 /// A relay on authors' lists that is not opened.
@@ -159,7 +174,7 @@ pub struct LeftOut {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum WhyLeftOut {
-    /// Its authors have homes; opening it would help none of them, or too few.
+    /// Its authors have enough homes.
     NotNeeded,
     /// Other relays had more authors for the last connection.
     NoRoom,
@@ -183,9 +198,7 @@ impl Plan {
     pub fn make(situation: &PlanInput<'_>) -> Self {
         let graph = Graph::new(situation);
         let limits = situation.limits;
-        // Some connections are reserved for authors without a home.
-        let kept_free = situation.fallback.len().min(limits.per_author);
-        let room = limits.relays.saturating_sub(kept_free).max(1);
+        let room = limits.relays.saturating_sub(situation.kept_for_fallback()).max(1);
         let cover = Cover::find(&graph, limits, room);
         let mut plan = Self::default();
         for (author, list) in graph.authors() {
@@ -224,12 +237,7 @@ impl Plan {
             plan.left_out.insert(address.clone(), left);
         }
         substitutes::add(&mut plan, situation);
+        inboxes::add(&mut plan, situation);
         plan
-    }
-
-    /// All authors to request from a relay.
-    pub fn asked_at(&self, relay: &RelayAddress) -> BTreeSet<PublicKey> {
-        let opened = self.relays.get(relay);
-        opened.map(|opened| &opened.homes | &opened.stand_ins).unwrap_or_default()
     }
 }

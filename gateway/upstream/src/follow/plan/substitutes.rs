@@ -1,9 +1,6 @@
 //! Stand-ins: relays for authors whose homes are unreachable, or who have none.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     Plan, PlanInput, PlannedRelay, PublicKey, RelayAddress, RelayHealth, Role, SubstitutionReason,
@@ -30,13 +27,9 @@ pub(super) fn add(plan: &mut Plan, situation: &PlanInput<'_>) {
         for relay in &fallback {
             place.stand_ins.push(relay.clone());
             let opened = plan.relays.entry(relay.clone());
-            opened.or_insert_with(|| new(Role::Fallback)).stand_ins.insert(author);
+            opened.or_insert_with(|| PlannedRelay::new(Role::Fallback)).stand_ins.insert(author);
         }
     }
-}
-
-fn new(role: Role) -> PlannedRelay {
-    PlannedRelay { role, homes: BTreeSet::new(), stand_ins: BTreeSet::new() }
 }
 
 struct SubstitutePlanner<'a> {
@@ -120,7 +113,7 @@ impl SubstitutePlanner<'_> {
                 }
             }
             plan.left_out.remove(&relay);
-            let mut opened = new(Role::StandIn);
+            let mut opened = PlannedRelay::new(Role::StandIn);
             opened.stand_ins.extend(authors);
             plan.relays.insert(relay, opened);
             room -= 1;
@@ -134,7 +127,7 @@ impl SubstitutePlanner<'_> {
     /// How many relays may be opened as stand-ins: as many as there are missing connections.
     fn room(&self, plan: &Plan) -> usize {
         let limits = self.situation.limits;
-        let kept_free = self.situation.fallback.len().min(limits.per_author);
+        let kept_free = self.situation.kept_for_fallback();
         let serving = plan.relays.keys().filter(|relay| self.serves(relay)).count();
         limits.relays.saturating_sub(kept_free + serving)
     }

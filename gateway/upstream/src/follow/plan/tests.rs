@@ -23,6 +23,7 @@ fn key(number: usize) -> PublicKey {
 #[derive(Default)]
 struct World {
     authors: BTreeMap<PublicKey, KnownRelayList>,
+    read_relays: BTreeMap<PublicKey, Vec<RelayAddress>>,
     health: BTreeMap<RelayAddress, RelayHealth>,
     fallback: Vec<RelayAddress>,
     last_resort: Vec<RelayAddress>,
@@ -56,6 +57,7 @@ impl World {
     fn plan(&mut self) -> &Plan {
         self.plan = Plan::make(&PlanInput {
             authors: &self.authors,
+            read_relays: &self.read_relays,
             health: &self.health,
             fallback: &self.fallback,
             last_resort: &self.last_resort,
@@ -96,7 +98,8 @@ impl World {
         assert!(homes <= self.limits.relays.max(1));
         for (relay, opened) in relays {
             assert!(!left_out.contains_key(relay), "{relay} is open and left out");
-            assert!(!opened.homes.is_empty() || !opened.stand_ins.is_empty(), "{relay} is idle");
+            let has_authors = !opened.homes.is_empty() || !opened.stand_ins.is_empty();
+            assert_eq!(has_authors, opened.role != Role::Inbox, "{relay}");
             let here = |author: &PublicKey, place: fn(&AuthorAssignment) -> &Vec<RelayAddress>| {
                 place(&authors[author]).contains(relay)
             };
@@ -124,8 +127,8 @@ impl World {
 #[test]
 fn the_fewest_relays_cover_all_authors() {
     let mut world = World::new(&["big a", "big b", "big c", "big d", "e"]);
+    world.limits.per_author = 1;
     world.plan();
-    // As second homes, a, b, c and d would each serve only one author.
     assert_eq!(world.open(), ["big", "e"]);
     assert_eq!(world.place(0).homes, addresses("big"));
     let left = world.plan.left_out[&address("a")];
@@ -133,8 +136,8 @@ fn the_fewest_relays_cover_all_authors() {
 }
 
 #[test]
-fn a_second_home_is_opened_when_enough_authors_share_it() {
-    let mut world = World::new(&["big two", "big two", "big two", "big two three", "big"]);
+fn a_second_home_is_opened_even_for_one_author() {
+    let mut world = World::new(&["big", "big", "big two", "big three two", "big"]);
     world.plan();
     assert_eq!(world.open(), ["big", "two"]);
     assert_eq!(world.place(3).homes, addresses("big two"));
@@ -142,6 +145,20 @@ fn a_second_home_is_opened_when_enough_authors_share_it() {
     world.plan = Plan::default();
     world.plan();
     assert_eq!(world.open(), ["big"]);
+}
+
+#[test]
+fn connections_that_are_left_go_to_the_relays_where_authors_read() {
+    let mut world = World::new(&["a", "a", "a", "a"]);
+    for (author, relays) in ["a z", "x y", "y", "w"].into_iter().enumerate() {
+        world.read_relays.insert(key(author), addresses(relays));
+    }
+    world.limits.relays = 2;
+    world.plan();
+    assert_eq!(world.open(), ["a", "y"]);
+    world.limits.relays = 9;
+    world.plan();
+    assert_eq!(world.open(), ["a", "w", "y"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Limits the bytes of context in one day (UTC), also across restarts.
+//! Limits what a stream transfers in one day (UTC), also across restarts.
 
 use std::sync::Arc;
 
@@ -29,11 +29,25 @@ impl DailyQuota {
     pub const REACHED: &str =
         "the daily limit for context is reached (rates.context_bytes_per_day)";
 
-    /// The quota for sending to `url`, or for receiving if that is empty.
-    pub fn new(config: &UpstreamConfig, url: &str, store: Arc<dyn UpstreamStore>) -> Self {
-        let max =
-            Some(config.rates.context_bytes_per_day).filter(|max| *max > 0).unwrap_or(u64::MAX);
-        Self { name: format!("{}/{url}", config.name), max, store, used: Mutex::default() }
+    /// The bytes of context that are sent to `url`, or received if that is empty.
+    pub fn of_context(config: &UpstreamConfig, url: &str, store: Arc<dyn UpstreamStore>) -> Self {
+        Self::new(config, url, config.rates.context_bytes_per_day, store)
+    }
+
+    /// The bytes that are spent on looking for late events, and for answers to older notes.
+    pub fn of_look_back(config: &UpstreamConfig, store: Arc<dyn UpstreamStore>) -> Self {
+        Self::new(config, "look-back", config.rates.look_back_bytes_per_day, store)
+    }
+
+    /// A `max` of 0 is unlimited.
+    pub fn new(
+        config: &UpstreamConfig,
+        name: &str,
+        max: u64,
+        store: Arc<dyn UpstreamStore>,
+    ) -> Self {
+        let max = if max == 0 { u64::MAX } else { max };
+        Self { name: format!("{}/{name}", config.name), max, store, used: Mutex::default() }
     }
 
     pub const fn max(&self) -> u64 {
@@ -42,6 +56,12 @@ impl DailyQuota {
 
     pub fn charge(&self, bytes: u64) {
         self.used.lock().unsaved += bytes;
+    }
+
+    /// Whether nothing is left today, as far as that is known without the store.
+    pub fn is_used_up(&self) -> bool {
+        let used = self.used.lock();
+        used.day == unix_now() / 86_400 && used.saved + used.unsaved >= self.max
     }
 
     /// What is left today. Loads and saves the count when that is due.

@@ -1,0 +1,173 @@
+//! Decides which relay is asked about which authors. That does not depend on whether it is open or visited, so
+//! its cursors stay when the plan changes.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use nostr_gateway_pipeline::follow_store::GroupPurpose;
+use nostr_gateway_protocol::PublicKey;
+
+use super::{
+    LatestPosts,
+    author_lists::AuthorLists,
+    is_index_relay,
+    plan::{KnownRelayList, Plan},
+    relay_address::RelayAddress,
+    relay_authors::{PlannedQuery, RelayAuthors},
+};
+use crate::UpstreamConfig;
+
+/// How many of the most used relays are asked for what has no known place.
+const MOST_USED: usize = 4;
+/// A relay that an author does not list is still asked if it had a post of this age.
+const MAX_UNLISTED_AGE_S: u64 = 30 * 86_400;
+
+pub(super) type Assignments = BTreeMap<RelayAddress, PlannedQuery>;
+
+pub(super) struct AssignmentInput<'a> {
+    pub config: &'a UpstreamConfig,
+    pub author_lists: &'a AuthorLists,
+    pub plan: &'a Plan,
+    pub latest_posts: &'a LatestPosts,
+    pub discovery: &'a BTreeSet<RelayAddress>,
+    pub fallback: &'a [RelayAddress],
+    /// What each relay has been asked so far.
+    pub asked: &'a BTreeMap<RelayAddress, RelayAuthors>,
+    /// The search for relay lists has ended, so an author without one has none.
+    pub has_lists: bool,
+    /// If set, relays lose the authors that they do not need any more, as of this Unix time. Otherwise these stay,
+    /// because an author who returns is read from the start.
+    pub prune_at: Option<u64>,
+}
+
+impl AssignmentInput<'_> {
+    pub fn assign(&self) -> Assignments {
+        let mut all = Assignments::new();
+        self.add_notes(&mut all);
+        self.keep_earlier_authors(&mut all);
+        if self.config.context {
+            self.add_answers(&mut all);
+        }
+        self.add_lists(&mut all);
+        all
+    }
+
+    /// The relays of a timeline's owners. Without a relay list, these are the ones that they have named.
+    pub fn owner_relays(&self) -> BTreeSet<RelayAddress> {
+        if !self.config.local {
+            return BTreeSet::new();
+        }
+        let mut relays = BTreeSet::from_iter(self.author_lists.own_relays().cloned());
+        if relays.is_empty() && self.has_lists {
+            relays.extend(self.fallback.iter().filter(|relay| !is_index_relay(relay)).cloned());
+        }
+        relays
+    }
+
+    /// The listed relays that have had posts of the most authors, and then those that most authors list.
+    pub fn most_used(&self) -> Vec<RelayAddress> {
+        let mut listers = BTreeMap::<&RelayAddress, usize>::new();
+        for (_, relays) in self.author_lists.write_relays() {
+            relays.iter().for_each(|relay| *listers.entry(relay).or_default() += 1);
+        }
+        let mut relays = Vec::from_iter(listers);
+        relays.sort_by_cached_key(|(relay, listers)| {
+            Reverse((self.latest_posts.count_at(relay), *listers))
+        });
+        relays.into_iter().take(MOST_USED).map(|(relay, _)| relay.clone()).collect()
+    }
+
+    fn add_notes(&self, all: &mut Assignments) {
+        let mut ask = |relay: &RelayAddress, author: &PublicKey| {
+            all.entry(relay.clone()).or_default().notes.insert(*author);
+        };
+        for (author, relays) in self.author_lists.write_relays() {
+            relays.iter().for_each(|relay| ask(relay, author));
+        }
+        for relay in self.owner_relays() {
+            self.author_lists.authors().iter().for_each(|author| ask(&relay, author));
+        }
+        for (relay, planned) in &self.plan.relays {
+            for author in planned.stand_ins.intersection(self.author_lists.authors()) {
+                // Thousands of lists may be on their way.
+                if self.has_lists || self.author_lists.list(author) != KnownRelayList::Absent {
+                    ask(relay, author);
+                }
+            }
+        }
+        if self.has_lists {
+            let most_used = self.most_used();
+            for author in self.author_lists.without_usable_relays() {
+                let hint = self.author_lists.hint(author);
+                hint.into_iter().chain(&most_used).for_each(|relay| ask(relay, author));
+            }
+        }
+    }
+
+    fn keep_earlier_authors(&self, all: &mut Assignments) {
+        // These have notes only at times, as substitutes or by a hint.
+        let others =
+            self.discovery.iter().chain(self.fallback).chain(self.author_lists.own_relays());
+        let inboxes = self.author_lists.read_relays().flat_map(|(_, relays)| relays);
+        for relay in others.chain(inboxes).filter(|relay| self.asked.contains_key(*relay)) {
+            all.entry(relay.clone()).or_default();
+        }
+        for (relay, query) in all {
+            let Some(asked) = self.asked.get(relay) else { continue };
+            let stays = |author: &&PublicKey| {
+                let Some(now) = self.prune_at else { return true };
+                self.latest_posts.at(relay, author).is_some_and(|at| at + MAX_UNLISTED_AGE_S >= now)
+            };
+            let is_followed = |author: &&PublicKey| self.author_lists.authors().contains(*author);
+            query
+                .notes
+                .extend(asked.authors(GroupPurpose::Notes).filter(is_followed).filter(stays));
+            if self.prune_at.is_none() {
+                query.lists.extend(asked.authors(GroupPurpose::Lists).filter(is_followed));
+            }
+        }
+    }
+
+    /// By NIP-65, answers go to the relays from which an author reads.
+    fn add_answers(&self, all: &mut Assignments) {
+        for (author, relays) in self.author_lists.read_relays() {
+            for relay in relays {
+                let query = all.entry(relay.clone()).or_default();
+                if !query.notes.contains(author) {
+                    query.answers.insert(*author);
+                }
+            }
+        }
+    }
+
+    fn add_lists(&self, all: &mut Assignments) {
+        let roots = BTreeSet::from_iter(self.author_lists.roots().iter().copied());
+        let unknown = BTreeSet::from_iter(self.author_lists.without_relays().copied());
+        let needs_follows =
+            self.author_lists.without_follows().next().is_some() || !unknown.is_disjoint(&roots);
+        for (relay, query) in all.iter_mut().filter(|(_, query)| !query.notes.is_empty()) {
+            let is_open = self.plan.relays.contains_key(relay);
+            query.follows = needs_follows && is_open || !query.notes.is_disjoint(&roots);
+            query.lists.extend(&query.notes);
+            if is_open && self.has_lists {
+                query.lists.extend(&unknown);
+            }
+            query.lists.retain(|author| !roots.contains(author));
+        }
+        for relay in self.discovery {
+            let query = all.entry(relay.clone()).or_default();
+            query.follows = true;
+            query.lists_first = true;
+            query.lists = self.author_lists.authors() - &roots;
+        }
+        if self.config.local {
+            for relay in self.author_lists.own_relays().chain(self.fallback) {
+                let query = all.entry(relay.clone()).or_default();
+                query.own = true;
+                query.follows = true;
+            }
+        }
+    }
+}

@@ -149,7 +149,12 @@ const LIBRARIES: &[Library] = &[
     Library {
         name: "page-timeline",
         program: Program::Node("page-timeline.mjs"),
-        required: &[&["timeline", "private notes", "off and many follows"]],
+        required: &[&[
+            "timeline",
+            "reposts, quotes and mutes",
+            "private notes",
+            "off and many follows",
+        ]],
         configure: identity,
     },
     Library {

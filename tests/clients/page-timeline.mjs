@@ -17,6 +17,7 @@ await check("timeline", async () => {
     const { id } = await publishAt(otherRelay, cleo, { content: "<b>a heron</b>" });
     await home.publish(eve, { content: "an unrelated heron" });
     await sees(page, "the gateway asks wss://purplepag.es");
+    await sees(page, "whose members see your IP address");
     await assertLayout(page, "timeline-off");
     await press(page, "Use my extension's key");
     await page.locator("[name=key]:valid").waitFor();
@@ -42,6 +43,25 @@ await check("timeline", async () => {
     await sees(page, "Found 1.");
     assert.deepEqual(await texts(), ["<b>a heron</b>"]);
     await page.getByLabel("Search notes").fill("");
+});
+
+await check("reposts, quotes and mutes", async () => {
+    const quoted = await home.publish(eve, { content: "a wise word" });
+    const reposted = await home.publish(eve, { content: "worth a repost" });
+    await home.publish(cleo, { content: "so true", tags: [["q", quoted.id]] });
+    await home.publish(cleo, { kind: 6, content: `{"content":"forged"}`, tags: [["e", reposted.id], ["p", getPublicKey(eve)]] });
+    await home.publish(cleo, { content: "about Football" });
+    await note(page, "so true").getByText("a wise word").waitFor();
+    await sees(page, "worth a repost");
+    await sees(page, "about Football");
+    await assertLayout(page, "timeline-embedded");
+    const mutes = [["p", getPublicKey(bob)], ["p", getPublicKey(eve)], ["word", "football"]];
+    await home.publish(ada, { kind: 10000, created_at: now() - 1, tags: mutes });
+    await note(page, "a mention").waitFor({ state: "detached" });
+    await sees(note(page, "so true"), "Quotes a muted note");
+    assert.deepEqual(await texts(), ["<b>a heron</b>", "Where?", "so true"]);
+    await home.publish(ada, { kind: 10000, tags: [] });
+    await note(page, "a mention").waitFor();
 });
 
 await check("private notes", async () => {

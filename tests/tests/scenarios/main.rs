@@ -105,6 +105,7 @@ mod several_machines;
 mod sharing;
 mod sync;
 mod sync_differences;
+mod timeline;
 mod timing;
 mod tls;
 mod tools_backup;

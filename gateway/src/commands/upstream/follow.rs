@@ -3,7 +3,7 @@
 use crate::{
     commands::format::{duration, joined, plain, table},
     plural::pluralize,
-    upstream::{Exception, FollowStatus},
+    upstream::{Exception, FollowStatus, follow::VisitStatus},
 };
 
 /// Shows how authors are spread over relays, which problems there are, and which substitutes are used.
@@ -17,6 +17,16 @@ pub(super) fn followed(follow: &FollowStatus) -> String {
     if *too_many > 0 {
         text += &pluralize(*too_many as u64, "more followed author", "more followed authors");
         text += " ignored: limit reached\n";
+    }
+    if let VisitStatus { relays: relays @ 1.., pending, failed } = follow.visits {
+        let relays = pluralize(relays as u64, "relay is", "relays are");
+        text += &format!("{relays} visited daily: {pending} pending, {failed} failed\n");
+    }
+    if let (Some(not_found), Some(polled)) = (&follow.not_found, &follow.polled)
+        && not_found.count + polled.count > 0
+    {
+        text +=
+            &format!("nothing found of {}, and {} only polled\n", not_found.count, polled.count);
     }
     for key in &follow.without_follows {
         text += &format!("no contact list found yet for {key}\n");

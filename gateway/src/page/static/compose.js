@@ -10,6 +10,7 @@ import { bdi, form, muted } from "./widgets.js";
 const MAX_NOTIFIED = 20;
 const [NOTE, CHAT, PICTURE, COMMENT] = [1, 9, 20, 1111];
 export const NOTE_KINDS = [NOTE, CHAT, PICTURE, COMMENT];
+export const REPOST_KINDS = [6, 16];
 
 /**
  * The notes that an event answers (NIP-10, NIP-22, NIP-C7).

@@ -2,7 +2,7 @@
 import { h } from "./dom.js";
 import { fileView, filesOf, hashIn, mediaOf } from "./files.js";
 import { cut, short } from "./format.js";
-import { bech32, decode } from "./keys.js";
+import { bech32, decode, isHex } from "./keys.js";
 import { mention, pictureUrl } from "./people.js";
 import { bdi, button } from "./widgets.js";
 
@@ -25,6 +25,16 @@ export const mentionedIn = (text) =>
 		const decoded = decode(reference.text);
 		return decoded?.isKey ? [decoded.hex] : [];
 	});
+
+/** @type {(event: NostrEvent) => string[]} The ids of the notes that an event quotes (NIP-18, NIP-27). */
+export function quotedIn({ tags, content }) {
+	const tagged = tags.flatMap(([name, id]) => (name === "q" && isHex(id) ? id : []));
+	const mentioned = referencesIn(content.slice(0, MAX_CHARS)).flatMap((reference) => {
+		const decoded = decode(reference.text);
+		return decoded && !decoded.isKey ? decoded.hex : [];
+	});
+	return [...new Set([...tagged, ...mentioned])];
+}
 
 /** @type {(text: string, openNote?: (id: string) => unknown) => Child} */
 function referenceTo(text, openNote) {

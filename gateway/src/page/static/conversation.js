@@ -1,20 +1,22 @@
 // The notes of a topic or the timeline with their replies and reactions, its threads, and the form for a new note.
 import { ownerCommand } from "./api.js";
-import { NOTE_KINDS, composer, publish, threadOf } from "./compose.js";
-import { excerpt } from "./content.js";
+import { NOTE_KINDS, REPOST_KINDS, composer, publish, threadOf } from "./compose.js";
+import { quotedIn } from "./content.js";
 import { fill, h, replaceIfChanged } from "./dom.js";
+import { embeddedNotes } from "./embedded.js";
 import { MAX_EVENTS_EACH, eventsOf } from "./events.js";
 import { feed } from "./feed.js";
 import { cut, plural } from "./format.js";
+import { isHex } from "./keys.js";
 import { askToModerate } from "./moderate.js";
 import { noteItem } from "./notes.js";
 import { ownControls } from "./own.js";
-import { mention } from "./people.js";
 import { readNotes } from "./unread.js";
 import { badge, button, dialog, muted, notice, row, stack, toast, topicLink } from "./widgets.js";
 
 const MAX_THREAD_NOTES = 300;
 const MAX_INDENT = 3;
+const MAX_QUOTES = 2;
 const RENDER_MS = 250;
 const HELD_RETRY_MS = 1000;
 const EMOJIS = ["👍", "❤️", "😂", "🎉", "😮", "😢"];
@@ -121,9 +123,11 @@ async function openThread(place, id, isReplying) {
 		notes.drop(oldest.map((event) => event.id));
 		/** @type {Map<string, NostrEvent[]>} By parent. Notes whose parent is missing are at the top. */
 		const children = new Map();
-		for (const event of all.filter((event) => notes.ids.has(event.id))) {
+		const shown = all.filter((event) => notes.ids.has(event.id) && !place.isMuted?.(event));
+		const shownIds = new Set(shown.map((event) => event.id));
+		for (const event of shown) {
 			const { parent = "" } = threadOf(event);
-			const key = notes.ids.has(parent) ? parent : "";
+			const key = shownIds.has(parent) ? parent : "";
 			children.set(key, [...(children.get(key) ?? []), event]);
 		}
 		/** @type {(parent: string, depth: number) => HTMLElement[]} */
@@ -216,8 +220,8 @@ function actions(place, event, ...controls) {
 	return element;
 }
 
-/** @type {(context: Context, topic: {name?: string, private: boolean}, filters?: () => object[]) => {element: HTMLElement, read: () => void}} */
-export function conversation({ overview, signal }, { name, private: isPrivate }, filters) {
+/** @type {(context: Context, topic: {name?: string, private: boolean}, timeline?: TimelineOptions) => {element: HTMLElement, read: () => void}} */
+export function conversation({ overview, signal }, { name, private: isPrivate }, timeline) {
 	const events = eventsOf(name, signal);
 	const { relay } = events;
 	const countReplies = counter(
@@ -242,38 +246,27 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 				() => [],
 			)
 		: undefined;
+	const { filters, isMuted } = timeline ?? {};
 	/** @type {Conversation} */
-	const place = { relay, events, everywhere, topic: name, isPrivate, isOperator, owners, countReactions };
-	/** @type {Map<string, HTMLElement[]>} The lines that wait for the note that they quote. */
-	const quotes = new Map();
+	const place = { relay, events, everywhere, topic: name, isPrivate, isOperator, owners, countReactions, isMuted };
 
-	/** @type {(id: string) => HTMLElement} */
-	function quote(id) {
-		const line = h("p", { class: "muted quote" }, "Reply to a note that is not here");
-		if (quotes.size === 0)
-			queueMicrotask(() => {
-				const lines = new Map(quotes);
-				quotes.clear();
-				relay.query({ ids: [...lines.keys()] }).then(
-					(parents) =>
-						parents.forEach(async ({ id, pubkey, content }) => {
-							const isRestricted = !name && (await restriction(id));
-							for (const waiting of lines.get(id) ?? [])
-								fill(
-									waiting,
-									"Reply to ",
-									isRestricted ? "a private note" : [mention(pubkey), content && ": ", excerpt(content)],
-								);
-						}),
-					() => {},
-				);
-			});
-		quotes.set(id, [...(quotes.get(id) ?? []), line]);
-		return line;
+	/** @type {(note: NostrEvent) => Promise<string | undefined>} */
+	async function standIn(note) {
+		if (isMuted?.(note)) return "a muted note";
+		return !name && (await restriction(note.id)) ? "a private note" : undefined;
+	}
+	const embedded = embeddedNotes(relay, standIn, (id) => openThread(place, id));
+
+	/** @type {(event: NostrEvent) => HTMLElement} */
+	function repostItem(event) {
+		const id = event.tags.find(([tag, value]) => tag === "e" && isHex(value))?.[1];
+		const below = id ? embedded.whole(id, "Reposted") : muted("Reposted a note that is not here");
+		return noteItem(event, { below, hasText: false });
 	}
 
 	/** @type {(event: NostrEvent) => HTMLElement} */
 	function item(event) {
+		if (REPOST_KINDS.includes(event.kind)) return repostItem(event);
 		const { parent } = threadOf(event);
 		const thread = button("Thread", () => openThread(place, event.id), { style: "quiet" });
 		thread.hidden = !parent;
@@ -282,9 +275,13 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 			about: cut(event.content, 30),
 			style: "quiet",
 		});
+		const quoted = timeline ? quotedIn(event).filter((id) => id !== parent) : [];
 		return noteItem(event, {
-			above: parent && quote(parent),
-			below: actions(place, event, reply, thread),
+			above: parent && embedded.answered(parent),
+			below: [
+				quoted.slice(0, MAX_QUOTES).map((id) => embedded.whole(id, "Quotes")),
+				actions(place, event, reply, thread),
+			],
 			openNote: (id) => openThread(place, id),
 			isPrivate: name ? isPrivate : undefined,
 		});
@@ -292,6 +289,7 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 	const notes = feed(events, signal, {
 		filters,
 		item,
+		isMuted,
 		hasSearch: true,
 		showsNewest: name ? readNotes(name).add : undefined,
 	});
@@ -321,5 +319,10 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 		notes.showNewest();
 		offerProfile(pubkey).catch(() => {});
 	}
-	return { element: stack(composer(place, posted), offer, notes.element), read: notes.read };
+	function read() {
+		// What they embed may be muted now.
+		notes.forgetItems();
+		notes.read();
+	}
+	return { element: stack(composer(place, posted), offer, notes.element), read };
 }

@@ -16,7 +16,7 @@ const BREAK_MS = 5000;
  * @param {AbortSignal} signal
  * @param {FeedOptions} options
  */
-export function feed(events, signal, { filters = () => [{}], item = noteItem, hasSearch, showsNewest } = {}) {
+export function feed(events, signal, { filters = () => [{}], item = noteItem, hasSearch, showsNewest, isMuted } = {}) {
 	const list = h("ol", { class: "notes" });
 	/** @type {Map<string, HTMLElement>} Of the shown notes. */
 	let elements = new Map();
@@ -48,7 +48,8 @@ export function feed(events, signal, { filters = () => [{}], item = noteItem, ha
 		const hasOlder = !search && ordered.length > PAGE_NOTES;
 		notes.drop(ordered.splice(search ? FOUND_NOTES : PAGE_NOTES + 1).map(({ id }) => id));
 		shown = hasOlder ? ordered.slice(0, PAGE_NOTES) : ordered;
-		elements = new Map(shown.map((event) => [event.id, elements.get(event.id) ?? item(event)]));
+		const audible = shown.filter((event) => !isMuted?.(event));
+		elements = new Map(audible.map((event) => [event.id, elements.get(event.id) ?? item(event)]));
 		replaceIfChanged(list, [...elements.values()]);
 		if (!search && pages.length === 1 && !document.hidden) showsNewest?.(shown.map(({ id }) => id));
 		state.show(summary());
@@ -59,7 +60,8 @@ export function feed(events, signal, { filters = () => [{}], item = noteItem, ha
 
 	function summary() {
 		if (search && shown.length === FOUND_NOTES) return `The best ${FOUND_NOTES} matches.`;
-		if (search) return `Found ${shown.length || "nothing"}.`;
+		if (search) return `Found ${elements.size || "nothing"}.`;
+		if (shown.length > 0 && elements.size === 0) return "All notes of this page are muted.";
 		if (shown.length > 0) return "";
 		return pages.length > 1 ? "No older notes." : "No notes yet. They appear here as they arrive.";
 	}
@@ -126,5 +128,7 @@ export function feed(events, signal, { filters = () => [{}], item = noteItem, ha
 	);
 	const notes = events.query({ filters: currentFilters, changed: render, arrived, refused: state.show }, signal);
 	document.addEventListener("visibilitychange", resume, { signal });
-	return { element, read: resume, showNewest: () => (finder.reset(), turnTo(pages.slice(0, 1))) };
+	/** Makes the next rendering create all notes again. */
+	const forgetItems = () => elements.clear();
+	return { element, read: resume, forgetItems, showNewest: () => (finder.reset(), turnTo(pages.slice(0, 1))) };
 }

@@ -7,10 +7,13 @@ import { person } from "./people.js";
 import { aside, time, topicLink } from "./widgets.js";
 
 /** @type {Record<number, string>} */
-const KIND_LABELS = { 1: "", 9: ", chat", 20: ", picture", 1111: ", comment" };
+const KIND_LABELS = { 1: "", 6: ", repost", 9: ", chat", 16: ", repost", 20: ", picture", 1111: ", comment" };
 
 /** @type {(event: NostrEvent, parts?: NoteParts) => HTMLElement} */
-export function noteItem({ pubkey, created_at, kind, tags, content }, { above, below, openNote, isPrivate } = {}) {
+export function noteItem(
+	{ pubkey, created_at, kind, tags, content },
+	{ above, below, openNote, isPrivate, hasText = true } = {},
+) {
 	const title = kind === 20 && tags.find(([name]) => name === "title")?.[1];
 	return h(
 		"li",
@@ -19,7 +22,7 @@ export function noteItem({ pubkey, created_at, kind, tags, content }, { above, b
 		above,
 		title && h("strong", { class: "content", dir: "auto" }, cut(title, 200)),
 		// Outside of its topic, a private note is recognized by being protected (NIP-70).
-		noteText(content, openNote, tags, isPrivate ?? tags.some(([name]) => name === "-")),
+		hasText && noteText(content, openNote, tags, isPrivate ?? tags.some(([name]) => name === "-")),
 		below,
 	);
 }

@@ -248,16 +248,20 @@ declare namespace Reply {
 		at_home: number;
 		authors: number;
 		exceptions: Array<Exception>;
+		not_found: NamedAuthors | null;
 		not_opened: Array<NotOpened>;
 		not_opened_in_all: number;
 		nowhere: number;
 		planning: boolean;
+		polled: NamedAuthors | null;
 		refused_urls: Record<string, number>;
 		relays: Array<FollowedRelay>;
 		stood_in: number;
 		too_many: number;
+		visits: VisitStatus;
 		with_list: number;
 		without_follows: Array<PublicKey>;
+		without_relay: number;
 	};
 	type FollowedRelay = {
 		authors: number;
@@ -447,6 +451,10 @@ declare namespace Reply {
 		moderators: Array<PublicKey>;
 		name: TopicName;
 		problem?: string | null;
+	};
+	type NamedAuthors = {
+		count: number;
+		keys: Array<PublicKey>;
 	};
 	type Names = {
 		names: Record<string, string>;
@@ -768,6 +776,7 @@ declare namespace Reply {
 		key: string | null;
 		known: number;
 		lag_s: number;
+		look_back_limited: boolean;
 		name: string;
 		new: number;
 		reason: string | null;
@@ -834,14 +843,18 @@ declare namespace Reply {
 	type Timeline = {
 		authors: number;
 		complete: number;
+		default_topics: Array<TopicName>;
 		details: Array<string>;
 		index_relays: Array<string>;
 		keys: Array<PublicKey>;
 		new: number;
+		not_found: NamedAuthors | null;
 		outbox: boolean;
+		polled: NamedAuthors | null;
 		problems: Array<string>;
 		relays: number;
 		state: State;
+		visits: VisitStatus;
 	};
 	type TopicDetails = {
 		agreement: Agreement;
@@ -887,7 +900,9 @@ declare namespace Reply {
 		running: boolean;
 	};
 	type TurnedOn = {
+		default_topics: Array<TopicName>;
 		file: string;
+		left_topics: Array<TopicName>;
 		name: string;
 		npub: string;
 		outbox: boolean;
@@ -906,6 +921,11 @@ declare namespace Reply {
 		max_upload_bytes: number;
 		upload_bytes: number;
 		uploads: number;
+	};
+	type VisitStatus = {
+		failed: number;
+		pending: number;
+		relays: number;
 	};
 	type WaitStatus = {
 		ends: string;

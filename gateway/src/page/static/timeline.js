@@ -1,10 +1,12 @@
 // The timeline: turns it on and off, and shows its progress and notes.
 import { command, ownerCommand } from "./api.js";
+import { NOTE_KINDS, REPOST_KINDS } from "./compose.js";
 import { conversation } from "./conversation.js";
 import { h, region } from "./dom.js";
 import { eventsOf } from "./events.js";
 import { number, plural } from "./format.js";
 import { isHex, publicKey } from "./keys.js";
+import { MUTE_LIST, mutesOf } from "./mutes.js";
 import { person } from "./people.js";
 import { signer } from "./relay.js";
 import { relayUrl } from "./streams.js";
@@ -27,9 +29,23 @@ import {
 
 /** By default, a connection from another machine may have 20,000 values in all its filters. */
 const MAX_AUTHORS = 15_000;
+const FOLLOW_LIST = 3;
+const MAX_NAMED_PEOPLE = 20;
 
-/** @type {(indexRelays: string[], hasOutbox: boolean, done: () => unknown) => Child} */
-function turnOnForm(indexRelays, hasOutbox, done) {
+/** @type {(topics: string[]) => string} */
+const sharingNotice = (topics) =>
+	`What you write here also goes to the public ${topics.length === 1 ? "topic" : "topics"} ${topics.join(", ")}, whose members see your IP address.`;
+
+/** @type {(summary: string, people: Reply.NamedAuthors) => Child} */
+function namedPeople(summary, { count, keys }) {
+	const shown = keys.slice(0, MAX_NAMED_PEOPLE);
+	const more = count > shown.length && muted(`and ${number(count - shown.length)} more`);
+	const title = h("summary", {}, `${summary}: ${plural(count, "person", "people")}`);
+	return count > 0 && h("details", {}, title, stack(shown.map(person), more));
+}
+
+/** @type {(now: Reply.Timeline, done: () => unknown) => Child} */
+function turnOnForm({ index_relays: indexRelays, outbox: hasOutbox, default_topics: topics }, done) {
 	const element = form(
 		[
 			keyField("Your npub"),
@@ -37,16 +53,22 @@ function turnOnForm(indexRelays, hasOutbox, done) {
 				style: "link",
 			}),
 			field("A relay that you use (optional)", "relay", { placeholder: "wss://relay.example.org" }),
-			muted(`Without one, the gateway asks ${indexRelays.join(", ")}. Relays learn your key and IP address.`),
+			muted(
+				`Without one, the gateway asks ${indexRelays.join(", ")}. These, and all relays that the people you follow list, learn your key and IP address.`,
+			),
 			hasOutbox
 				? muted("The outbox is on.")
 				: checkbox("Outbox: also send my public notes to my relays, and to the people they mention", "outbox"),
+			topics.length > 0 && [muted(sharingNotice(topics)), checkbox("Leave the default topics", "leave")],
 		],
 		"Turn on my timeline",
-		({ key, relay, outbox }) =>
-			command("timeline_on", { key: publicKey(key), relays: relay ? [relayUrl(relay)] : [], outbox: !!outbox }).then(
-				done,
-			),
+		({ key, relay, outbox, leave }) =>
+			command("timeline_on", {
+				key: publicKey(key),
+				relays: relay ? [relayUrl(relay)] : [],
+				outbox: !!outbox,
+				leave_default_topics: !!leave,
+			}).then(done),
 	);
 	element.children[0].className = "stack";
 	return [
@@ -64,9 +86,15 @@ export function timelineCard({ refresh }) {
 		confirm("Turn off the timeline?", "Its events, the owners and the outbox stay.", "Turn off", () =>
 			command("timeline_off").then(refresh),
 		);
+	/** @param {string} key */
+	async function leaveTopics(key) {
+		const { default_topics: kept } = await command("timeline_on", { key, leave_default_topics: true });
+		if (kept.length > 0) throw new Error(`A stream uses ${kept.join(", ")}. Remove that stream first.`);
+		return refresh();
+	}
 	const { element, show } = region((/** @type {Reply.Timeline} */ now) =>
 		now.state === "off"
-			? turnOnForm(now.index_relays, now.outbox, open)
+			? turnOnForm(now, open)
 			: [
 					now.keys.map((key) => p(person(key))),
 					row(
@@ -77,6 +105,14 @@ export function timelineCard({ refresh }) {
 					muted(
 						`${plural(now.authors, "author")}, ${plural(now.new, "new event")}. The outbox is ${now.outbox ? "on" : "off"}.`,
 					),
+					now.visits.relays > 0 &&
+						muted(`${plural(now.visits.relays, "more relay is", "more relays are")} visited daily.`),
+					now.not_found && namedPeople("Nothing found", now.not_found),
+					now.polled && namedPeople("Only polled", now.polled),
+					now.default_topics.length > 0 && [
+						muted(sharingNotice(now.default_topics)),
+						button("Leave the default topics", () => leaveTopics(now.keys[0])),
+					],
 					now.problems.map((text) => notice("warn", withCode(text))),
 					now.details.map((text) => muted(withCode(text))),
 					button("Turn off", turnOff),
@@ -88,11 +124,12 @@ export function timelineCard({ refresh }) {
 /** @type {ViewFactory} */
 export function timeline(context) {
 	const status = timelineCard(context);
-	/** @type {Map<string, NostrEvent>} The follow lists (NIP-02), by owner. */
+	/** @type {Map<string, NostrEvent>} The follow lists (NIP-02) and mute lists, by kind and owner. */
 	let lists = new Map();
+	let mutes = mutesOf([], []);
 	/** @type {string[]} */
 	let owners = [];
-	/** @type {ReturnType<typeof followLists> | undefined} */
+	/** @type {ReturnType<typeof ownersLists> | undefined} */
 	let storedLists;
 	const excess = region(
 		(/** @type {boolean} */ isCut) =>
@@ -101,24 +138,31 @@ export function timeline(context) {
 
 	function filters() {
 		const follows = owners
-			.flatMap((key) => lists.get(key)?.tags ?? [])
-			.filter(([name, key]) => name === "p" && isHex(key));
+			.flatMap((key) => lists.get(`${FOLLOW_LIST}:${key}`)?.tags ?? [])
+			.filter(([name, key]) => name === "p" && isHex(key) && !mutes.people.has(key));
 		const authors = [...new Set([...owners, ...follows.map(([, key]) => key)])];
 		excess.show(authors.length > MAX_AUTHORS);
-		return [{ authors: authors.slice(0, MAX_AUTHORS) }, { "#p": owners }];
+		return [{ kinds: [...NOTE_KINDS, ...REPOST_KINDS], authors: authors.slice(0, MAX_AUTHORS) }, { "#p": owners }];
 	}
 	/** @type {ReturnType<typeof conversation> | undefined} */
 	let notes;
 
-	function followLists() {
+	function ownersLists() {
+		/** @param {NostrEvent} list */
+		const address = ({ kind, pubkey }) => `${kind}:${pubkey}`;
+
 		function changed() {
 			const versions = query.events().sort((a, b) => a.created_at - b.created_at);
 			const before = [...lists.values()].map(({ id }) => id).join();
-			lists = new Map(versions.map((event) => [event.pubkey, event]));
-			query.drop(versions.filter((event) => lists.get(event.pubkey) !== event).map(({ id }) => id));
+			lists = new Map(versions.map((event) => [address(event), event]));
+			mutes = mutesOf(
+				[...lists.values()].filter(({ kind }) => kind === MUTE_LIST),
+				owners,
+			);
+			query.drop(versions.filter((event) => lists.get(address(event)) !== event).map(({ id }) => id));
 			if ([...lists.values()].map(({ id }) => id).join() !== before) notes?.read();
 		}
-		const options = { filters: () => [{ kinds: [3], authors: owners }], changed };
+		const options = { filters: () => [{ kinds: [FOLLOW_LIST, MUTE_LIST], authors: owners }], changed };
 		const query = eventsOf(undefined, context.signal).query(options, context.signal);
 		return query;
 	}
@@ -126,8 +170,9 @@ export function timeline(context) {
 		if (keys.length === 0) return muted("Turn on your timeline to see notes here.");
 		owners = keys;
 		if (storedLists) storedLists.read();
-		else storedLists = followLists();
-		return (notes ??= conversation(context, { private: false }, filters)).element;
+		else storedLists = ownersLists();
+		return (notes ??= conversation(context, { private: false }, { filters, isMuted: (event) => mutes.isMuted(event) }))
+			.element;
 	});
 	return {
 		title: "Timeline",

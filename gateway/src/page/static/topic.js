@@ -250,7 +250,7 @@ export function topic(context) {
 								),
 								notice(
 									"warn",
-									"A client can also send a note to public relays by itself, which the gateway cannot prevent. Jumble does so with reactions and reposts, and with notes that are not protected. To prevent it, all members list only their gateway under Settings → Relays → Read & Write Relays.",
+									"A client can also send a note to public relays by itself, which the gateway cannot prevent. Jumble does so with reactions and reposts, and with notes that are not protected. So answer and react on this page.",
 								),
 							),
 						],

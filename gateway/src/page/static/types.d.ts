@@ -124,12 +124,24 @@ interface FeedOptions {
 	item?: (event: NostrEvent) => HTMLElement;
 	hasSearch?: boolean;
 	showsNewest?: (ids: string[]) => void;
+	isMuted?: (event: NostrEvent) => boolean;
+}
+interface Mutes {
+	people: Set<string>;
+	isMuted: (event: NostrEvent) => boolean;
+}
+/** What only the timeline has. */
+interface TimelineOptions {
+	filters: () => object[];
+	isMuted: (event: NostrEvent) => boolean;
 }
 interface NoteParts {
 	above?: Child;
 	below?: Child;
 	openNote?: (id: string) => unknown;
 	isPrivate?: boolean;
+	/** The content of a repost is not shown. */
+	hasText?: boolean;
 }
 interface NamedFile {
 	hash: string;
@@ -171,6 +183,7 @@ interface Place {
 	/** The connection to "/". Only a conversation has this and the following. */
 	everywhere?: import("./relay.js").Relay;
 	owners?: Promise<Owner[]>;
+	isMuted?: (event: NostrEvent) => boolean;
 	countReactions?: (id: string, element: HTMLElement) => HTMLElement;
 }
 

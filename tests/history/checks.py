@@ -287,11 +287,13 @@ def oversent(now: Snapshot) -> Iterator[Case]:
 
 
 def incomplete_timeline(now: Snapshot) -> Iterator[Case]:
-    """A timeline has the recent posts of followed users of the relay, with their profiles."""
+    """A timeline has the recent posts of followed users of the relay, with their profiles and what they quote."""
     for at in (at for at in now.world.gateways if at.has_timeline):
         events = [e for e in now.current if e.origin == RELAY and now.follows(at, e) and not now.may_skip(at, e)]
         posts = {event for event in events if event.kind in ANSWERS and event.created_at > at.now() - WINDOW}
-        for event in posts.union(*(profiles(post, events) for post in posts)):
+        quoted_ids = {id for post in posts for id in post.tags("q")}
+        quoted = {event for event in now.current if event.id in quoted_ids and not now.may_skip(at, event)}
+        for event in posts.union(quoted, *(profiles(post, events) for post in posts)):
             yield Case(event in now.stored[at], f"the timeline of {at} lacks {event}", event, [at])
 
 

@@ -12,6 +12,7 @@ import member_operations as members
 import operations as op
 import problem_operations as problems
 import review_operations as reviews
+import timeline_operations as timelines
 from faulty_relay import Fault
 from gateways import Gateway, happens_within, wait_until
 from model import NOTE, PRIVATE_TOPIC, Event
@@ -64,6 +65,7 @@ def users(world: World) -> None:
     do(world, server, op.timeline)
     do(world, desktop, op.relay_note, op.relay_answer, op.relay_delete, op.relay_unrelated, op.answer, op.delete)
     do(world, desktop, op.relay_note, op.relay_answer, op.answer, op.delete_foreign)
+    do(world, server, timelines.late_note, timelines.quote, timelines.mistaken_ban)
 
     share_file(world, desktop, laptop)
     do(world, desktop, op.delete)

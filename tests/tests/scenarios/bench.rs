@@ -209,7 +209,7 @@ async fn measure_reports_topics_in_namespaces() {
 #[tokio::test(flavor = "multi_thread")]
 async fn measure_reports_streams() {
     // The bytes of a backfill with NIP-77 do not depend on time.
-    for row in &measure("streams", 12).await[..2] {
+    for row in &measure("streams", 16).await[..2] {
         let share = row["figures"]["of_the_goal's_bytes_%"].as_f64().unwrap();
         assert!((1.0..=100.0).contains(&share), "{row}");
     }

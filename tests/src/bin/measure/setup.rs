@@ -48,6 +48,9 @@ pub struct Setup {
     /// topics: duration of each flood in `flood`, instead of ten minutes
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub seconds: Option<u16>,
+    /// streams: followed people in `network`
+    #[arg(long, default_value_t = 500)]
+    pub follows: usize,
     /// plugins: folder of a plugin to measure in `call` and `alone`, instead of the built-in ones
     #[arg(long)]
     pub plugin: Option<PathBuf>,

@@ -3,6 +3,7 @@
 mod backfill;
 mod conversations;
 mod follow;
+mod network;
 
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
         named("follow", follow::rows(setup)),
         named("context", conversations::context(setup)),
         named("timeline", conversations::timeline(setup)),
+        named("network", network::rows(setup)),
     ]
 }
 

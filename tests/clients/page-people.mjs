@@ -16,7 +16,9 @@ const page = await tab(profile, await first.run("open", "--print"), ada);
 const friend = await tab(profile, await second.run("open", "--print"), bob);
 const dialog = page.getByRole("dialog").last();
 const check = checker(page, friend);
-const gone = (on, text) => note(on, text).waitFor({ state: "detached" });
+const gone = (on, text, timeout) => note(on, text).waitFor({ state: "detached", timeout });
+/** The first mute compiles the plugin blocklist, at a lower priority than the browsers of all checks. */
+const MODERATION_MS = 60_000;
 
 async function post(on, text) {
     await on.getByLabel("Your note").fill(text);
@@ -29,7 +31,7 @@ async function moderate(text, choice, isPublished = false) {
     await dialog.getByLabel(choice).check();
     if (isPublished) await dialog.getByLabel("Publish this as a moderator").check();
     await press(dialog, "Apply");
-    await gone(page, text);
+    await gone(page, text, MODERATION_MS);
 }
 
 await check("bring", async () => {

@@ -1,8 +1,9 @@
 //! Tests that what waited to be sent or reviewed still waits after a restore.
 
 use nostr_gateway_tests::{
-    RawClient,
+    Gateway, REPLY_TIMEOUT, RawClient,
     events::{self, event, note, now},
+    poll_until,
     scripted::OnEvent,
 };
 use nostr_sdk::Keys;
@@ -18,6 +19,14 @@ use crate::{
     problems::support::{arrives, backup, publish, relay, relay_list, with_outbox},
     sharing::{in_topic, wait_until_located},
 };
+
+async fn wait_until_relays_are_chosen(gateway: &Gateway) {
+    poll_until("no event waits for relay lists", REPLY_TIMEOUT, async || {
+        let waiting = run(gateway, "waiting").await;
+        (!waiting.contains("the relay lists of")).then_some(())
+    })
+    .await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deliveries_go_on_after_a_restore_and_ended_ones_are_not_repeated() {
@@ -50,7 +59,13 @@ async fn deliveries_go_on_after_a_restore_and_ended_ones_are_not_repeated() {
 
     restore_in_place(&mut gateway, &file).await;
     let mut gateway = gateway.restart().await;
-    assert_eq!(waiting_in(&gateway, "delivery").await, events::ids([&pending, &deletion]));
+    let undelivered = events::ids([&pending, &deletion]);
+    // The outbox queues an event for its relays before it ends the wait for their lists, so both can be listed.
+    let mut waiting = waiting_in(&gateway, "delivery").await;
+    waiting.dedup();
+    assert_eq!(waiting, undelivered);
+    wait_until_relays_are_chosen(&gateway).await;
+    assert_eq!(waiting_in(&gateway, "delivery").await, undelivered);
 
     restore_in_place(&mut gateway, &file).await;
     own.restart().await;

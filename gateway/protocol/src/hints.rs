@@ -83,12 +83,14 @@ mod tests {
 
     #[test]
     fn each_way_to_name_an_event_gives_its_relay_and_author() {
-        let (id, url) = (EventId([7; 32]), "wss://relay.example.org");
+        let id = EventId([7; 32]);
+        let url = "wss://relay.example.org";
         let [author, first, last] = [1, 2, 3].map(|n| Author::new(n).pubkey());
-        let [hex, key, first_key, last_key] =
-            [id.to_string(), author.to_string(), first.to_string(), last.to_string()];
+        let hex = id.to_string();
+        let [key, first_key, last_key] = [author, first, last].map(|key| key.to_string());
         let nevent = encode("nevent", &[(0, &id.0), (1, url.as_bytes()), (2, &author.0)]);
-        let (mention, address) = (format!("see nostr:{nevent}"), format!("30023:{key}:x"));
+        let mention = format!("see nostr:{nevent}");
+        let address = format!("30023:{key}:x");
         for (tag, content, relays, authors) in [
             (vec!["e", &hex, url, "root", &key], "", vec![url], vec![author]),
             (vec!["q", &hex, url, &key], "", vec![url], vec![author]),

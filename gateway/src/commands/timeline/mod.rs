@@ -208,7 +208,7 @@ impl Command for TimelineOn {
             reply;
         let mut text = format!(
             "{npub} is an owner, and their timeline is on\nasking for lists at {}\n{}\
-             your relays, and all that the people you follow list, learn your IP address and whom \
+             your relays, and all relays of the people you follow, learn your IP address and who \
              you follow\n",
             joined(relays),
             config_file::effect(file, *running)

@@ -61,7 +61,7 @@ pub struct Timeline {
     /// The relays that are not open, and are visited daily.
     #[serde(default)]
     visits: VisitStatus,
-    /// Followed people of whom nothing was found; `None` until all relays were asked.
+    /// Followed people whose posts were not found; `None` until all relays were asked.
     #[serde(default)]
     not_found: Option<NamedAuthors>,
     /// People whose notes do not arrive live, but by a visit or at intervals.
@@ -118,7 +118,10 @@ impl Timeline {
 fn incomplete_relays(stream: &str, relays: &[ConfiguredRelayStatus]) -> Vec<String> {
     let mut lines = Vec::new();
     for ConfiguredRelayStatus { down, .. } in relays {
-        if let Some(why) = down.obstacle().filter(|_| !down.is_complete()) {
+        if down.is_complete() {
+            continue;
+        }
+        if let Some(why) = down.obstacle() {
             lines.push(format!("{}: {why}", down.url));
         }
     }

@@ -144,7 +144,8 @@ impl Backfill<'_> {
     /// # Errors
     /// When the relay does not send the events, or they cannot be stored. The rest stays planned.
     pub async fn look_back(&self, wanted: &QueryPart) -> Result<(), BackfillError> {
-        let (state, part) = (self.backfill, wanted.part);
+        let state = self.backfill;
+        let part = wanted.part;
         let coverage = state.coverage(part).await?;
         let since = self.since(wanted, &coverage).await.unwrap_or(u64::MAX);
         while let Some((ban, filter)) =

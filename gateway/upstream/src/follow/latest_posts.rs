@@ -78,7 +78,7 @@ impl LatestPosts {
         self.0.lock().by_relay.get(relay.as_str()).map_or(0, PostTimes::len)
     }
 
-    /// The authors of whom any relay has had a post.
+    /// The authors with a post at any relay.
     pub(super) fn authors(&self) -> BTreeSet<PublicKey> {
         self.0.lock().by_relay.values().flat_map(PostTimes::keys).copied().collect()
     }

@@ -56,7 +56,7 @@ pub struct FollowStatus {
     /// URLs on lists that are not used, by reason.
     pub refused_urls: BTreeMap<Cow<'static, str>, usize>,
     pub visits: VisitStatus,
-    /// Followed people of whom no relay had a post, and none is stored. `None` until all relays were asked.
+    /// Followed people with no post at any relay, and none in the store. `None` until all relays were asked.
     pub not_found: Option<NamedAuthors>,
     /// The other authors without a live subscription at a relay that has their posts.
     pub polled: Option<NamedAuthors>,

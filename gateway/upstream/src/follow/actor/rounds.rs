@@ -29,7 +29,7 @@ pub(super) struct Rounds {
     daily_at: Option<u64>,
     /// By author: the listed relays that lack their latest posts.
     pub lagging: BTreeMap<PublicKey, Vec<RelayAddress>>,
-    /// Authors of whom nothing was stored when the last round ended.
+    /// Authors who had no stored event when the last round ended.
     pub not_found: BTreeSet<PublicKey>,
 }
 
@@ -123,7 +123,7 @@ impl FollowActor {
         self.rounds.lagging = all;
     }
 
-    /// The followed people of whom no relay has had a post, and of whom the store has none that the filter selects.
+    /// The followed people with no post at any relay, and none in the store that the filter selects.
     async fn authors_without_events(&self) -> Result<BTreeSet<PublicKey>, StoreError> {
         let config = &self.start.config;
         let mut filter = Filter { limit: Some(1), ..config.filter.clone() };

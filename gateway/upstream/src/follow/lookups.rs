@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     sync::Arc,
     time::Duration,
 };
@@ -48,11 +49,20 @@ pub(super) struct Surroundings<'a> {
     pub common: Vec<RelayAddress>,
 }
 
+/// The relays that only lookups have led to on one day.
+#[derive(Default)]
+struct NewRelays {
+    /// Days since 1970 (UTC).
+    day: u64,
+    admitted: BTreeSet<RelayAddress>,
+    is_limit_logged: bool,
+}
+
 pub(super) struct Lookups {
+    stream: String,
     context: Arc<StreamContext>,
     searches: Vec<Search>,
-    /// The new relays of this day (UTC).
-    new_relays: (u64, BTreeSet<RelayAddress>),
+    new_relays: NewRelays,
     new_relays_quota: DailyQuota,
 }
 
@@ -60,7 +70,13 @@ impl Lookups {
     pub fn new(context: Arc<StreamContext>, start: &StartFollow) -> Self {
         let new_relays_quota =
             DailyQuota::new(&start.config, "new-relays", MAX_NEW_RELAYS, start.store.clone());
-        Self { context, searches: Vec::new(), new_relays: Default::default(), new_relays_quota }
+        Self {
+            stream: start.config.name.clone(),
+            context,
+            searches: Vec::new(),
+            new_relays: NewRelays::default(),
+            new_relays_quota,
+        }
     }
 
     /// Takes new leads. Returns whether any attempt is due.
@@ -162,19 +178,25 @@ impl Lookups {
         is_fresh: bool,
     ) -> Result<bool, StoreError> {
         let today = unix_now() / 86_400;
-        if self.new_relays.0 != today {
-            self.new_relays = (today, BTreeSet::new());
+        if self.new_relays.day != today {
+            self.new_relays = NewRelays { day: today, ..NewRelays::default() };
         }
-        if self.new_relays.1.contains(relay) {
+        if self.new_relays.admitted.contains(relay) {
             return Ok(true);
         }
         // Old hints often name dead relays, and are tried again each day.
         let reserved = if is_fresh { 0 } else { MAX_NEW_RELAYS / 2 };
         if self.new_relays_quota.left().await? <= reserved {
+            if !mem::replace(&mut self.new_relays.is_limit_logged, true) {
+                tracing::warn!(
+                    stream = self.stream,
+                    "daily limit of new relays reached; some quoted or answered notes wait until tomorrow"
+                );
+            }
             return Ok(false);
         }
         self.new_relays_quota.charge(1);
-        self.new_relays.1.insert(relay.clone());
+        self.new_relays.admitted.insert(relay.clone());
         Ok(true)
     }
 }

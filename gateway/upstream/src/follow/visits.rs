@@ -16,6 +16,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3_600);
 const MIN_LOOKUP_INTERVAL_S: u64 = 5;
 /// Wants that wait for one relay. The next daily pass finds further ones.
 const MAX_WANTS: usize = 5_000;
+/// After so many failures in a row, wants are left to the next daily pass: old hints often name dead relays.
+const MAX_LOOKUP_FAILURES: u32 = 3;
 
 /// What a visit is for. The first ones go first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +58,8 @@ struct Record {
     answers: Option<Due>,
     lookup: Due,
     wants: Vec<Want>,
+    /// How many of them the last lookup has requested. Later ones wait for the next.
+    requested_wants: usize,
     /// Relays with more authors go first.
     authors: usize,
     is_open: bool,
@@ -81,6 +85,42 @@ impl Record {
 
     fn dues(&mut self) -> impl Iterator<Item = &mut Due> {
         self.notes.iter_mut().chain(&mut self.answers)
+    }
+
+    /// Drops the requested wants, unless the lookup has failed and is repeated.
+    fn settle_wants(&mut self) {
+        let is_repeated = (1..MAX_LOOKUP_FAILURES).contains(&self.lookup.failures);
+        if !is_repeated {
+            self.wants = self.wants.split_off(self.requested_wants);
+        }
+    }
+
+    /// Sets the next times after a visit.
+    fn reschedule(&mut self, errand: Errand, result: &Result<(), VisitError>, now: u64) {
+        if let Err(VisitError::Unavailable(_)) = result {
+            self.dues().filter(|due| due.has_come(now)).for_each(|due| due.fail(now));
+            self.lookup.fail(now);
+            return;
+        }
+        let (due, interval) = match errand {
+            Errand::Notes => (self.notes.as_mut(), VISIT_INTERVAL_S),
+            Errand::Lookup => (Some(&mut self.lookup), MIN_LOOKUP_INTERVAL_S),
+            Errand::Answers => (self.answers.as_mut(), VISIT_INTERVAL_S),
+        };
+        match due {
+            Some(due) if result.is_ok() => *due = Due::after(interval, now),
+            Some(due) => due.fail(now),
+            None => {}
+        }
+        if errand == Errand::Notes
+            && result.is_ok()
+            && let Some(answers) = &mut self.answers
+        {
+            *answers = Due::default();
+        }
+        if self.is_outdated {
+            self.hasten();
+        }
     }
 
     /// Makes it due now, or after the visit in flight, unless it is failing.
@@ -131,6 +171,7 @@ impl Visits {
     pub fn opened(&mut self, relay: &RelayAddress) -> Vec<Want> {
         let record = self.0.entry(relay.clone()).or_default();
         record.is_open = true;
+        record.requested_wants = 0;
         std::mem::take(&mut record.wants)
     }
 
@@ -175,7 +216,11 @@ impl Visits {
         let record = self.0.entry(relay.clone()).or_default();
         record.in_flight = Some(errand);
         record.is_outdated = false;
-        if errand == Errand::Lookup { std::mem::take(&mut record.wants) } else { Vec::new() }
+        if errand != Errand::Lookup {
+            return Vec::new();
+        }
+        record.requested_wants = record.wants.len();
+        record.wants.clone()
     }
 
     /// Leaves the errand of a visit due.
@@ -188,29 +233,9 @@ impl Visits {
     pub fn finish(&mut self, relay: &RelayAddress, result: &Result<(), VisitError>, now: u64) {
         let Some(record) = self.0.get_mut(relay) else { return };
         let Some(errand) = record.in_flight.take() else { return };
-        if let Err(VisitError::Unavailable(_)) = result {
-            record.dues().filter(|due| due.has_come(now)).for_each(|due| due.fail(now));
-            record.lookup.fail(now);
-            return;
-        }
-        let (due, interval) = match errand {
-            Errand::Notes => (record.notes.as_mut(), VISIT_INTERVAL_S),
-            Errand::Lookup => (Some(&mut record.lookup), MIN_LOOKUP_INTERVAL_S),
-            Errand::Answers => (record.answers.as_mut(), VISIT_INTERVAL_S),
-        };
-        match due {
-            Some(due) if result.is_ok() => *due = Due::after(interval, now),
-            Some(due) => due.fail(now),
-            None => {}
-        }
-        if errand == Errand::Notes
-            && result.is_ok()
-            && let Some(answers) = &mut record.answers
-        {
-            *answers = Due::default();
-        }
-        if record.is_outdated {
-            record.hasten();
+        record.reschedule(errand, result, now);
+        if errand == Errand::Lookup {
+            record.settle_wants();
         }
     }
 

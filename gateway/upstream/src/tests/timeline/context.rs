@@ -12,6 +12,7 @@ use crate::tests::{
     context::{aged, answer},
     eventually,
     gateway::PRIVATE_TOPIC,
+    scripted::{OnConnect, Script},
 };
 
 fn quote(author: &Keys, quoted: &Event, hint: &str) -> Event {
@@ -61,6 +62,26 @@ async fn quoted_notes_and_bookmarks_come_by_hints_and_relay_lists() {
     ));
     scene.start().await;
     scene.gateway.has_stored(&[by_hint, by_list, bookmarked]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hinted_relay_that_is_away_is_tried_again_but_not_forever() {
+    let mut scene = Scene::new(Gateway::start().await);
+    let [home, restarting] = [(); 2].map(|()| Relay::empty());
+    let dead = Relay::new(Script { connect: OnConnect::HangUp, ..Script::default() }, &[]);
+    let ann = scene.friend(&[&home]);
+    let quoted = note_at(&restarting, &scene.stranger(&[]), 90 * DAY_S);
+    let lost = note_at(&dead, &scene.stranger(&[]), 90 * DAY_S);
+    home.store(&quote(&ann, &quoted, &restarting.url()));
+    home.store(&quote(&ann, &lost, &dead.url()));
+    restarting.go_offline();
+    scene.start().await;
+    sleep(Duration::from_secs(60)).await;
+    restarting.go_online();
+    scene.gateway.has_stored(&[quoted]).await;
+
+    sleep(Duration::from_secs(5 * HOUR_S)).await;
+    assert_eq!(dead.counts().connections, 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -190,13 +190,11 @@ impl RelayStatusTracker {
         self.with(|now| now.attempts > 0)
     }
 
-    /// If it `polls`, only the first backfill counts.
-    pub fn is_backfilling(&self, polls: bool) -> bool {
+    pub fn has_problem(&self) -> bool {
         let now = self.now.lock();
-        matches!(now.state, RelayState::Connecting | RelayState::CatchingUp)
-            && now.attempts == 0
-            && now.catch_up.gap.is_none()
-            && !(polls && now.catch_up.completed_at.is_some())
+        matches!(now.state, RelayState::Refusing | RelayState::Away | RelayState::Ended)
+            || now.attempts > 0
+            || now.catch_up.gap.is_some()
     }
 
     pub fn set(&self, state: RelayState) {

@@ -92,6 +92,7 @@ impl<'r> Pager<'r> {
             let pieces = self.client.fit(plan.filter());
             if pieces == std::slice::from_ref(plan.filter()) {
                 plan.advance(reply)?;
+                self.client.record_page(plan.longest_page());
                 progress.cut_seconds = plan.take_cut_seconds();
                 progress.reached = plan.reached().filter(|_| self.pending_pieces.is_empty());
                 if let Answer::Partial(cause) = &reply.answer {
@@ -118,6 +119,7 @@ impl<'r> Pager<'r> {
                 largest: max_events.map_or(MAX_CROWDED_PAGE, |max| max.min(MAX_CROWDED_PAGE)),
                 filters: filters_per_request(self.client, &piece),
                 is_sparing: self.client.is_guest(),
+                longest_earlier_page: self.client.longest_page(),
             };
             Plan::new(piece, self.span, limits, unix_now())
         });

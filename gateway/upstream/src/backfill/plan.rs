@@ -36,6 +36,8 @@ pub(super) struct PageLimits {
     pub filters: usize,
     /// Filters are scarce, so a short page is checked only if hidden events may have filled it.
     pub is_sparing: bool,
+    /// The most events that the relay has returned for a page of another query.
+    pub longest_earlier_page: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -132,6 +134,10 @@ impl Plan {
 
     pub fn is_done(&self) -> bool {
         self.tasks.is_empty()
+    }
+
+    pub const fn longest_page(&self) -> u64 {
+        self.max_count
     }
 
     /// All events created since then were received.
@@ -233,6 +239,14 @@ impl Plan {
             && self.filter.kinds.as_ref().is_some_and(is_public)
     }
 
+    /// Whether the relay had room for more events in this page, so that it did not have to choose among them.
+    const fn needs_no_sample(&self, count: u64) -> bool {
+        self.limits.is_sparing
+            && !self.has_omitted
+            && self.pages == 0
+            && count < self.limits.longest_earlier_page
+    }
+
     fn after_page(&mut self, task: Task, expected: Option<usize>, answer: Answer, is_whole: bool) {
         let Answer { ids, mut times, fresh, has_older, has_newer } = answer;
         let (span, count) = (task.span, ids.len() as u64);
@@ -262,6 +276,9 @@ impl Plan {
             self.tasks.push(Task { span, step: Step::Recount { expected: times.len() } });
         } else if !self.is_ordered {
             self.split(span, &times, is_full);
+        } else if oldest < span.until && is_whole && self.needs_no_sample(count) {
+            // Hidden events may still have filled it.
+            self.push_page(span.from, oldest);
         } else if oldest < span.until {
             self.page_on(span, &times, is_full);
         } else if is_full {
@@ -410,7 +427,13 @@ mod tests {
     use super::*;
 
     fn plan(filter: &str, is_sparing: bool) -> Plan {
-        let limits = PageLimits { usual: 500, largest: 8_000, filters: 10, is_sparing };
+        let limits = PageLimits {
+            usual: 500,
+            largest: 8_000,
+            filters: 10,
+            is_sparing,
+            longest_earlier_page: 0,
+        };
         Plan::new(Filter::parse(filter).unwrap(), Span { from: 0, until: 10_000 }, limits, 10_000)
     }
 

@@ -13,7 +13,7 @@ use super::{
     LatestPosts,
     author_lists::AuthorLists,
     is_index_relay,
-    plan::{KnownRelayList, Plan},
+    plan::{KnownRelayList, Plan, SubstitutionReason},
     relay_address::RelayAddress,
     relay_authors::{PlannedQuery, RelayAuthors},
 };
@@ -35,8 +35,8 @@ pub(super) struct AssignmentInput<'a> {
     pub fallback: &'a [RelayAddress],
     /// What each relay has been asked so far.
     pub asked: &'a BTreeMap<RelayAddress, RelayAuthors>,
-    /// The search for relay lists has ended, so an author without one has none.
-    pub has_lists: bool,
+    /// The authors whose relay list was searched for. That of others may still arrive.
+    pub searched: &'a BTreeSet<PublicKey>,
     /// If set, relays lose the authors that they do not need any more, as of this Unix time. Otherwise these stay,
     /// because an author who returns is read from the start.
     pub prune_at: Option<u64>,
@@ -60,7 +60,8 @@ impl AssignmentInput<'_> {
             return BTreeSet::new();
         }
         let mut relays = BTreeSet::from_iter(self.author_lists.own_relays().cloned());
-        if relays.is_empty() && self.has_lists {
+        let mut owners = self.author_lists.roots().iter();
+        if relays.is_empty() && owners.any(|owner| self.searched.contains(owner)) {
             relays.extend(self.fallback.iter().filter(|relay| !is_index_relay(relay)).cloned());
         }
         relays
@@ -91,19 +92,27 @@ impl AssignmentInput<'_> {
         }
         for (relay, planned) in &self.plan.relays {
             for author in planned.stand_ins.intersection(self.author_lists.authors()) {
-                // Thousands of lists may be on their way.
-                if self.has_lists || self.author_lists.list(author) != KnownRelayList::Absent {
+                if self.needs_stand_ins(author) {
                     ask(relay, author);
                 }
             }
         }
-        if self.has_lists {
-            let most_used = self.most_used();
-            for author in self.author_lists.without_usable_relays() {
+        let most_used = self.most_used();
+        for author in self.author_lists.without_usable_relays() {
+            if self.searched.contains(author) {
                 let hint = self.author_lists.hint(author);
                 hint.into_iter().chain(&most_used).for_each(|relay| ask(relay, author));
             }
         }
+    }
+
+    /// The plan also has stand-ins for authors whose list was on its way when it was made.
+    fn needs_stand_ins(&self, author: &PublicKey) -> bool {
+        let reason = self.plan.authors.get(author).and_then(|place| place.why);
+        if reason != Some(SubstitutionReason::NoList) {
+            return true;
+        }
+        self.searched.contains(author) && self.author_lists.list(author) == KnownRelayList::Absent
     }
 
     fn keep_earlier_authors(&self, all: &mut Assignments) {
@@ -151,8 +160,8 @@ impl AssignmentInput<'_> {
             let is_open = self.plan.relays.contains_key(relay);
             query.follows = needs_follows && is_open || !query.notes.is_disjoint(&roots);
             query.lists.extend(&query.notes);
-            if is_open && self.has_lists {
-                query.lists.extend(&unknown);
+            if is_open {
+                query.lists.extend(unknown.intersection(self.searched));
             }
             query.lists.retain(|author| !roots.contains(author));
         }

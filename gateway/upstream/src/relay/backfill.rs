@@ -92,10 +92,10 @@ impl UpstreamRelay {
             if has_lifted_ban && let Some(context) = &self.source.context {
                 context.look_back();
             }
-            done.retain(|part| {
-                !gaps.contains(part) && wanted.iter().any(|wanted| wanted.part == *part)
-            });
-            later.retain(|part| wanted.iter().any(|wanted| wanted.part == *part));
+            let is_wanted = |part: &QueryPartId| wanted.iter().any(|wanted| wanted.part == *part);
+            done.retain(|part| is_wanted(part) && !gaps.contains(part));
+            later.retain(is_wanted);
+            self.fetched_once.lock().retain(is_wanted);
             // What was missed comes before what may be late.
             let (fetched, mut todo): (Vec<&QueryPart>, Vec<&QueryPart>) =
                 wanted.iter().partition(|wanted| done.contains(&wanted.part));
@@ -135,7 +135,7 @@ impl UpstreamRelay {
             let polled = self.polled();
             is_logged &= todo.iter().all(|wanted| polled.contains(&wanted.part));
             if let Some(earlier) = &mut earlier {
-                earlier.retain(|part, _| wanted.iter().any(|wanted| wanted.part == *part));
+                earlier.retain(|part, _| is_wanted(part));
                 if let Ok(coverage) = self.backfill.coverage(next.part).await {
                     let spans = coverage.lock().await.spans();
                     earlier.entry(next.part).or_insert(spans);
@@ -159,6 +159,7 @@ impl UpstreamRelay {
             match fetched {
                 Ok(()) => {
                     done.insert(next.part);
+                    self.fetched_once.lock().insert(next.part);
                     if let Some(context) = self.source.context.as_ref().filter(|_| next.has_posts())
                     {
                         context.mark_backfilled(next.part);

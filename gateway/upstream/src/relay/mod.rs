@@ -27,7 +27,7 @@ use super::{
     intake::{Intake, IntakeSource},
     quota::DailyQuota,
     refused_events::RefusedEvents,
-    relay_query::RelayQuery,
+    relay_query::{QueryPart, RelayQuery},
     relay_status::{RelayState, RelayStatus, RelayStatusTracker},
     relays::{Access, Connection, Purpose, RelayClientError, RemoteRelay, Unavailable},
     seen::SeenEvents,
@@ -76,6 +76,8 @@ pub struct UpstreamRelay {
     demand: watch::Receiver<RelayQuery>,
     /// Queries without a live subscription, because the relay allows too few.
     polled: Mutex<HashSet<QueryPartId>>,
+    /// Queries whose backfill has been complete at some time since the relay was opened.
+    fetched_once: Mutex<HashSet<QueryPartId>>,
     pub(crate) remote: Arc<RemoteRelay>,
     pub(crate) access: Access,
     pub(crate) tasks: Tasks,
@@ -129,6 +131,7 @@ impl UpstreamRelay {
             status_tracker: RelayStatusTracker::new(),
             demand,
             polled: Mutex::default(),
+            fetched_once: Mutex::default(),
             remote,
             access,
             tasks,
@@ -179,7 +182,31 @@ impl UpstreamRelay {
 
     /// Whether it is being read, and has met no problem. Polling does not count.
     pub fn is_backfilling(&self) -> bool {
-        self.status_tracker.is_backfilling(!self.polled.lock().is_empty())
+        if self.has_problem() {
+            return false;
+        }
+        if self.polled.lock().is_empty() {
+            self.status_tracker.state() != RelayState::Live
+        } else {
+            self.has_unfetched(|_| true)
+        }
+    }
+
+    /// Whether it is away, refuses requests, or has left out events.
+    pub fn has_problem(&self) -> bool {
+        self.status_tracker.has_problem()
+    }
+
+    /// Whether the first backfill of any such query has yet to be completed.
+    pub fn has_unfetched(&self, is_meant: impl Fn(&QueryPart) -> bool) -> bool {
+        let demand = self.demand.borrow();
+        let fetched_once = self.fetched_once.lock();
+        demand.wanted.iter().any(|query| is_meant(query) && !fetched_once.contains(&query.part))
+    }
+
+    /// Whether it has completed the backfill of any query.
+    pub fn has_fetched(&self) -> bool {
+        !self.fetched_once.lock().is_empty()
     }
 
     pub fn is_away(&self) -> bool {

@@ -117,6 +117,16 @@ impl Connection {
         self.0.is_guest
     }
 
+    /// The most events that the relay has returned for one page on this connection.
+    pub fn longest_page(&self) -> u64 {
+        self.link().usage.lock().longest_page
+    }
+
+    pub fn record_page(&self, events: u64) {
+        let mut usage = self.link().usage.lock();
+        usage.longest_page = usage.longest_page.max(events);
+    }
+
     /// When a request could be sent, if no other waits.
     pub fn next_request_at(&self) -> Instant {
         self.relay().pacing.due(self.request_ticket(Priority::Live, 1))

@@ -48,6 +48,8 @@ pub(super) struct Usage {
     pub lost_request_bytes: Option<usize>,
     pub events_in_flight: usize,
     pub has_answered: bool,
+    /// The most events that the relay has returned for one page.
+    pub longest_page: u64,
     /// A filter that the relay has answered on this link. It shows whether a refusal concerns all requests.
     pub accepted_filter: Option<Filter>,
     /// It was closed for other work, because the relay allows only so many connections.
@@ -73,6 +75,7 @@ impl Link {
             lost_request_bytes: None,
             events_in_flight: 0,
             has_answered: false,
+            longest_page: 0,
             accepted_filter: None,
             gave_way_at_limit: None,
         };

@@ -1,5 +1,6 @@
 //! Keeps the plan up to date, and opens, closes and visits relays accordingly.
 
+mod list_search;
 mod planning;
 mod relays;
 mod rounds;
@@ -32,6 +33,7 @@ use super::{
     visits::Visits,
 };
 use crate::RelayState;
+use list_search::ListSearch;
 use relays::{MAX_VISITS, Open, Visit, VisitEnd};
 use rounds::Rounds;
 
@@ -60,8 +62,7 @@ pub(super) struct FollowActor {
     plan: Plan,
     /// Until then, `plan` only has the homes of the previous run.
     has_plan: bool,
-    /// The search for relay lists has ended once.
-    has_lists: bool,
+    list_search: ListSearch,
     limits: Limits,
     /// The operator's relays for finding lists.
     discovery: BTreeSet<RelayAddress>,
@@ -122,7 +123,7 @@ impl FollowActor {
             grades: BTreeMap::new(),
             plan: Plan::default(),
             has_plan: false,
-            has_lists: false,
+            list_search: ListSearch::new(),
             limits,
             discovery: discover.iter().cloned().collect(),
             schedule: ReplanSchedule::new(!discover.is_empty()),
@@ -173,8 +174,7 @@ impl FollowActor {
             tokio::select! {
                 () = self.source.grown() => {
                     sleep(BATCH_DELAY).await;
-                    let news = self.source.read_new_entries(&mut self.author_lists).await;
-                    self.handle_list_change(news).await;
+                    self.read_new_lists().await;
                 }
                 Some(end) = self.visit_ends.1.recv() => self.finish_visit(end),
                 _ = check.tick() => self.check().await,
@@ -200,6 +200,7 @@ impl FollowActor {
             let read = self.source.read_all(&mut self.author_lists).await;
             self.handle_list_change(read.and(Ok(ListChange::Authors))).await;
         }
+        self.check_list_search().await;
         self.check_round().await;
         self.look_up().await;
         if self.saved_at.elapsed() >= SAVE_INTERVAL {
@@ -269,12 +270,18 @@ impl FollowActor {
         self.author_lists.set_banned(banned)
     }
 
+    async fn read_new_lists(&mut self) {
+        let read = self.source.read_new_entries(&mut self.author_lists).await;
+        self.handle_list_change(read).await;
+    }
+
     async fn handle_list_change(&mut self, read: Result<ListChange, StoreError>) {
         match read {
             Ok(ListChange::Nothing) => {}
             Ok(ListChange::Relays) => self.schedule.changed(self.now()),
             Ok(ListChange::Authors) => {
                 self.schedule.changed(self.now());
+                self.list_search.begin();
                 // Their relay lists are requested at once, because the plan waits for them.
                 self.apply_plan().await;
             }
@@ -282,6 +289,8 @@ impl FollowActor {
                 let stream = self.stream();
                 tracing::warn!(stream, %error, "cannot read lists from the store; retrying later");
                 self.schedule.read_failed(self.now());
+                // The authors may have changed before the failure.
+                self.list_search.begin();
             }
         }
     }
@@ -293,7 +302,9 @@ impl FollowActor {
             visits.pending = 0;
         }
         Progress {
-            is_planning: self.schedule.has_changes() || self.rounds.is_first(),
+            is_planning: self.schedule.has_changes()
+                || self.list_search.is_running()
+                || self.rounds.is_first(),
             relays: self.open.values().map(state).collect(),
             visits,
         }

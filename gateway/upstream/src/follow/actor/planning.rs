@@ -166,7 +166,7 @@ impl FollowActor {
             discovery: &self.discovery,
             fallback: &self.fallback,
             asked: &self.asked,
-            has_lists: self.has_lists,
+            searched: &self.list_search.searched,
             prune_at: None,
         }
     }
@@ -188,8 +188,8 @@ impl FollowActor {
             }
             self.visits.assign(relay, query, self.start.config.context, regrouped.has_new_authors);
         }
-        // Until then, some relays of the previous run are only missing for now.
-        if self.has_plan && self.has_lists {
+        // Until the first search for lists ends, some relays of the previous run are only missing for now.
+        if !self.list_search.searched.is_empty() {
             let dropped = self.asked.extract_if(.., |relay, _| !assignments.contains_key(relay));
             self.unsaved.extend(dropped.map(|(relay, _)| relay));
         }

@@ -19,8 +19,6 @@ use crate::follow::{
 
 /// A round waits no longer for open relays, because their rate limits can make a backfill take hours.
 const MAX_BACKFILL_WAIT: Duration = Duration::from_secs(600);
-/// The same for the relays in `discover`, after which authors without a relay list are taken to have none.
-const MAX_LIST_WAIT: Duration = Duration::from_secs(1_800);
 
 pub(super) struct Rounds {
     /// The start of the round that is running.
@@ -60,15 +58,6 @@ impl Rounds {
 impl FollowActor {
     /// Starts and ends rounds.
     pub(super) async fn check_round(&mut self) {
-        let mut searched = self.discovery.iter().filter_map(|relay| self.open.get(relay));
-        let is_searching = searched.any(|open| open.relay.is_backfilling());
-        if !self.has_lists
-            && self.has_plan
-            && (!is_searching || !self.expects_lists() || self.now() >= MAX_LIST_WAIT)
-        {
-            self.has_lists = true;
-            self.apply_plan().await;
-        }
         let now = unix_now();
         let has_visits = self.visits.has_pending_notes(now) && !self.healths.is_offline();
         let is_daily = self.rounds.daily_at.is_some_and(|at| at.abs_diff(now) >= VISIT_INTERVAL_S);
@@ -78,7 +67,8 @@ impl FollowActor {
         let Some(started_at) = self.rounds.started_at else { return };
         let is_busy = self.schedule.has_changes()
             || self.open.values().any(|open| open.relay.is_backfilling());
-        if !self.has_lists || has_visits || is_busy && started_at.elapsed() < MAX_BACKFILL_WAIT {
+        let waits_for_backfills = is_busy && started_at.elapsed() < MAX_BACKFILL_WAIT;
+        if self.list_search.is_running() || has_visits || waits_for_backfills {
             return;
         }
         self.rounds.started_at = None;

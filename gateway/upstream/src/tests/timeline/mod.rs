@@ -1,6 +1,7 @@
 //! Tests a timeline: where it reads, what it remembers, and what it never asks for.
 
 mod context;
+mod lists;
 mod network;
 
 use std::time::Duration;
@@ -90,16 +91,15 @@ impl Scene {
         keys
     }
 
-    async fn start(&self) -> Value {
+    fn follow_list(&self, age_s: u64) -> Event {
         let tags = Vec::from_iter(
             self.follows.iter().map(|tag| Vec::from_iter(tag.iter().map(String::as_str))),
         );
-        self.index.store(&aged(
-            &self.owner,
-            3,
-            &Vec::from_iter(tags.iter().map(Vec::as_slice)),
-            35 * DAY_S,
-        ));
+        aged(&self.owner, 3, &Vec::from_iter(tags.iter().map(Vec::as_slice)), age_s)
+    }
+
+    async fn start(&self) -> Value {
+        self.index.store(&self.follow_list(35 * DAY_S));
         self.resume().await
     }
 
@@ -207,6 +207,37 @@ async fn a_visit_to_a_relay_for_members_takes_few_requests() {
     let follow = scene.start().await;
     assert_eq!(follow["visits"], json!({"relays": 1, "pending": 0, "failed": 1}));
     assert_eq!(closed.counts().verb("REQ"), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_pages_that_the_relay_may_have_cut_are_sampled() {
+    for takes_oldest in [false, true] {
+        let mut scene = Scene::new(Gateway::start().await);
+        let home = Relay::new(Script { max_limit: 30, ..Script::default() }, &[]);
+        home.change(|script| script.habits.takes_oldest = takes_oldest);
+        scene.start().await;
+        // Each new follow has a query of its own. The first shows how much the relay returns.
+        let mut pages = 0;
+        for count in [40, 40, 20] {
+            let friend = scene.friend(&[&home]);
+            let notes = Vec::from_iter((1..=count).map(|n| note_at(&home, &friend, n * HOUR_S)));
+            scene.own.publish(&scene.follow_list(0));
+            settled(&scene.gateway).await;
+            assert_eq!(scene.gateway.count_stored(&notes).await, notes.len());
+            pages = count_pages(&home, &friend);
+        }
+        assert!(takes_oldest || pages == 2, "{pages} filters for a short history");
+    }
+}
+
+/// How many filters have asked a relay for the stored notes of this author alone.
+fn count_pages(relay: &Relay, author: &Keys) -> usize {
+    let requests = relay.counts().requests;
+    let filters = requests.iter().flat_map(|request| &request.as_array().unwrap()[2..]);
+    let is_page = |filter: &&Value| {
+        filter["authors"] == json!([hex(author)]) && filter["kinds"][0] == 1 && filter["limit"] != 1
+    };
+    filters.filter(is_page).count()
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
-import jobs, { waiting } from "nostr-gateway:plugin/jobs@0.4.0";
-import type { Query } from "nostr-gateway:plugin/queries@0.4.0";
-import type { Event } from "nostr-gateway:plugin/types@0.4.0";
+import jobs, { waiting } from "nostr-gateway:plugin/jobs@0.5.0";
+import type { Query } from "nostr-gateway:plugin/queries@0.5.0";
+import type { Event } from "nostr-gateway:plugin/types@0.5.0";
 
 export const filter = {
   init() {

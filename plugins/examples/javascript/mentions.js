@@ -1,8 +1,8 @@
 // Refuses events that mention too many people: one note, a thousand notifications. Strangers have a lower
 // limit, above which their events are hidden.
-import config from "nostr-gateway:plugin/config@0.4.0";
-import facts from "nostr-gateway:plugin/facts@0.4.0";
-import hiding from "nostr-gateway:plugin/hiding@0.4.0";
+import config from "nostr-gateway:plugin/config@0.5.0";
+import facts from "nostr-gateway:plugin/facts@0.5.0";
+import hiding from "nostr-gateway:plugin/hiding@0.5.0";
 
 let most = 20;
 let maxForStrangers = 5;
@@ -21,7 +21,7 @@ export const filter = {
     maxForStrangers = readLimit("max_for_strangers", maxForStrangers);
   },
 
-  /** @type {typeof import("nostr-gateway:plugin/filter@0.4.0").evaluate} */
+  /** @type {typeof import("nostr-gateway:plugin/filter@0.5.0").evaluate} */
   evaluate(event) {
     const mentioned = new Set();
     for (const [name, key] of event.tags) {

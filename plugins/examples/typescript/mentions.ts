@@ -1,9 +1,9 @@
 // Refuses events that mention too many people: one note, a thousand notifications. Strangers have a lower
 // limit, above which their events are hidden.
-import config from "nostr-gateway:plugin/config@0.4.0";
-import facts from "nostr-gateway:plugin/facts@0.4.0";
-import hiding from "nostr-gateway:plugin/hiding@0.4.0";
-import type { Event, Verdict } from "nostr-gateway:plugin/types@0.4.0";
+import config from "nostr-gateway:plugin/config@0.5.0";
+import facts from "nostr-gateway:plugin/facts@0.5.0";
+import hiding from "nostr-gateway:plugin/hiding@0.5.0";
+import type { Event, Verdict } from "nostr-gateway:plugin/types@0.5.0";
 
 let most = 20;
 let maxForStrangers = 5;

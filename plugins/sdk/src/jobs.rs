@@ -11,9 +11,9 @@ pub use crate::bindings::nostr_gateway::plugin::jobs::Error;
 #[doc(hidden)]
 pub mod bindings {
     wit_bindgen::generate!({
-        path: "../../wit/0.4.0",
+        path: "../../wit/0.5.0",
         inline: "package nostr-gateway:sdk-jobs;
-            world with-background { export nostr-gateway:plugin/background@0.4.0; }",
+            world with-background { export nostr-gateway:plugin/background@0.5.0; }",
         world: "nostr-gateway:sdk-jobs/with-background",
         generate_all,
         pub_export_macro: true,

@@ -60,11 +60,12 @@ pub mod text;
 pub mod topics;
 pub mod traffic;
 pub mod words;
+pub mod zaps;
 
 #[doc(hidden)]
 pub mod bindings {
     wit_bindgen::generate!({
-        path: "../../wit/0.4.0",
+        path: "../../wit/0.5.0",
         world: "event-filter",
         additional_derives: [Clone, PartialEq],
         pub_export_macro: true,

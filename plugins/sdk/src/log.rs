@@ -26,3 +26,8 @@ pub fn warn(message: &str) {
 pub fn error(message: &str) {
     write(Level::Error, message);
 }
+
+/// In `init`: adds a warning to the gateway's list of problems, for a flaw with which the plugin still runs.
+pub fn report_problem(message: &str) {
+    crate::host::log::report_problem(message);
+}

@@ -8,9 +8,9 @@ pub use bindings::exports::nostr_gateway::plugin::queries::{
 #[doc(hidden)]
 pub mod bindings {
     wit_bindgen::generate!({
-        path: "../../wit/0.4.0",
+        path: "../../wit/0.5.0",
         inline: "package nostr-gateway:sdk-queries;
-            world with-queries { export nostr-gateway:plugin/queries@0.4.0; }",
+            world with-queries { export nostr-gateway:plugin/queries@0.5.0; }",
         world: "nostr-gateway:sdk-queries/with-queries",
         generate_all,
         additional_derives: [Clone, PartialEq],

@@ -47,6 +47,14 @@ pub fn reposted(event: &Event) -> Option<&str> {
 
 /// Returns the event inside a repost, followed by those inside it if it is a repost, too.
 pub fn embedded(event: &Event) -> Vec<Event> {
+    fn inner(event: &Event) -> Option<Event> {
+        parse(REPOSTS.contains(&event.kind).then_some(&event.content)?)
+    }
+    std::iter::successors(inner(event), inner).take(MAX_REPOST_DEPTH).collect()
+}
+
+/// Parses the JSON of an event that another one carries.
+pub(crate) fn parse(json: &str) -> Option<Event> {
     #[derive(Deserialize)]
     struct Fields {
         id: String,
@@ -58,13 +66,9 @@ pub fn embedded(event: &Event) -> Vec<Event> {
         #[serde(default)]
         sig: String,
     }
-    fn inner(event: &Event) -> Option<Event> {
-        let json = REPOSTS.contains(&event.kind).then_some(&event.content)?;
-        let Fields { id, pubkey, created_at, kind, tags, content, sig } =
-            serde_json::from_str(json).ok()?;
-        Some(Event { id, pubkey, created_at, kind, tags, content, sig })
-    }
-    std::iter::successors(inner(event), inner).take(MAX_REPOST_DEPTH).collect()
+    let Fields { id, pubkey, created_at, kind, tags, content, sig } =
+        serde_json::from_str(json).ok()?;
+    Some(Event { id, pubkey, created_at, kind, tags, content, sig })
 }
 
 /// Returns the address that all versions of an event share, as in an `a` tag (NIP-01).

@@ -2,11 +2,21 @@
 
 use crate::{
     Event,
+    facts::{self, Admission},
+    mutes::MUTE_LIST,
     references::{author_of, is_id, values},
 };
 
 /// The kind of reports.
 pub const REPORT: u16 = 1_984;
+
+/// Returns whether an event is a report, a mute list or a deletion request of a chosen moderator. A filter
+/// that refuses these keeps the moderator from working. Requires the `facts` capability.
+pub fn is_by_moderator(event: &Event) -> bool {
+    const DELETION: u16 = 5;
+    matches!(event.kind, REPORT | MUTE_LIST | DELETION)
+        && facts::admission() == Some(Admission::Moderator)
+}
 
 /// What a report is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

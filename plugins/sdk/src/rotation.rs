@@ -3,15 +3,15 @@
 #[doc(hidden)]
 pub mod bindings {
     wit_bindgen::generate!({
-        path: "../../wit/0.4.0",
+        path: "../../wit/0.5.0",
         world: "secret-rotation",
         additional_derives: [Clone, PartialEq],
         pub_export_macro: true,
         export_macro_name: "export_rotation",
         default_bindings_module: "nostr_gateway_plugin::rotation::bindings",
         with: {
-            "nostr-gateway:plugin/log@0.4.0": crate::bindings::nostr_gateway::plugin::log,
-            "nostr-gateway:plugin/config@0.4.0": crate::bindings::nostr_gateway::plugin::config,
+            "nostr-gateway:plugin/log@0.5.0": crate::bindings::nostr_gateway::plugin::log,
+            "nostr-gateway:plugin/config@0.5.0": crate::bindings::nostr_gateway::plugin::config,
         },
     });
 }

@@ -44,7 +44,7 @@ use std::{cell::RefCell, path::Path, rc::Rc};
 
 use serde::Serialize;
 
-pub use events::{Line, author, event, lines, note, query};
+pub use events::{Line, author, event, lines, note, query, zap_receipt};
 pub use moderation::Hidden;
 pub use running::Running;
 

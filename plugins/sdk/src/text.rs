@@ -111,10 +111,17 @@ fn token_len(text: &str) -> usize {
     text.bytes().position(is_end).unwrap_or(text.len())
 }
 
-/// Measures the rest of a link. It ends with ASCII, because Chinese or Japanese may follow without a space.
+/// Measures the rest of a link. It ends with ASCII, because Chinese or Japanese may follow without a space. Only
+/// its host may have other Latin letters, like `ü`.
 fn link_len(text: &str) -> usize {
+    let is_in_host = |letter: char| {
+        letter.is_ascii_alphanumeric()
+            || matches!(letter, '.' | '-')
+            || letter.is_alphabetic() && letter <= '\u{24f}'
+    };
+    let path = text.trim_start_matches("://").trim_start_matches(is_in_host);
     let is_end = |byte: u8| !byte.is_ascii_graphic() || matches!(byte, b'"' | b'<' | b'>' | b')');
-    let end = text.bytes().position(is_end).unwrap_or(text.len());
+    let end = text.len() - path.len() + path.bytes().position(is_end).unwrap_or(path.len());
     text[..end].trim_end_matches(['.', ',', ';', '!', '?', '\'', ']']).len()
 }
 

@@ -6,21 +6,21 @@ use crate::{Context, Event};
 #[doc(hidden)]
 pub mod bindings {
     wit_bindgen::generate!({
-        path: "../../wit/0.4.0",
+        path: "../../wit/0.5.0",
         world: "topic-policy",
         additional_derives: [Clone, PartialEq],
         pub_export_macro: true,
         export_macro_name: "export_topics",
         default_bindings_module: "nostr_gateway_plugin::topics::bindings",
         with: {
-            "nostr-gateway:plugin/downloads@0.4.0": crate::bindings::nostr_gateway::plugin::downloads,
-            "nostr-gateway:plugin/types@0.4.0": crate::bindings::nostr_gateway::plugin::types,
-            "nostr-gateway:plugin/log@0.4.0": crate::bindings::nostr_gateway::plugin::log,
-            "nostr-gateway:plugin/config@0.4.0": crate::bindings::nostr_gateway::plugin::config,
-            "nostr-gateway:plugin/clock@0.4.0": crate::bindings::nostr_gateway::plugin::clock,
-            "nostr-gateway:plugin/kv@0.4.0": crate::bindings::nostr_gateway::plugin::kv,
-            "nostr-gateway:plugin/lookup@0.4.0": crate::bindings::nostr_gateway::plugin::lookup,
-            "nostr-gateway:plugin/facts@0.4.0": crate::bindings::nostr_gateway::plugin::facts,
+            "nostr-gateway:plugin/downloads@0.5.0": crate::bindings::nostr_gateway::plugin::downloads,
+            "nostr-gateway:plugin/types@0.5.0": crate::bindings::nostr_gateway::plugin::types,
+            "nostr-gateway:plugin/log@0.5.0": crate::bindings::nostr_gateway::plugin::log,
+            "nostr-gateway:plugin/config@0.5.0": crate::bindings::nostr_gateway::plugin::config,
+            "nostr-gateway:plugin/clock@0.5.0": crate::bindings::nostr_gateway::plugin::clock,
+            "nostr-gateway:plugin/kv@0.5.0": crate::bindings::nostr_gateway::plugin::kv,
+            "nostr-gateway:plugin/lookup@0.5.0": crate::bindings::nostr_gateway::plugin::lookup,
+            "nostr-gateway:plugin/facts@0.5.0": crate::bindings::nostr_gateway::plugin::facts,
         },
     });
 }

@@ -1,5 +1,5 @@
 // Defines `console`, which writes to the plugin's log.
-import log, { type Level } from "nostr-gateway:plugin/log@0.4.0";
+import log, { type Level } from "nostr-gateway:plugin/log@0.5.0";
 
 declare const LINE_ORIGINS: string[];
 

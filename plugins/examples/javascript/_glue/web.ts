@@ -4,7 +4,7 @@ import "core-js/stable/promise";
 import "core-js/stable/url";
 import * as polyfill from "@kayahr/text-encoding/no-encodings";
 import "@kayahr/text-encoding/encodings/utf-8";
-import http from "nostr-gateway:plugin/http@0.4.0";
+import http from "nostr-gateway:plugin/http@0.5.0";
 import random from "wasi:random/random@0.2.0";
 
 // The polyfill would use up a call's time on a long note, so the common cases use QuickJS's native URI functions.

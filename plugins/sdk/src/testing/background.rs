@@ -103,7 +103,7 @@ pub mod jobs {
     use crate::{jobs::Error, testing::store::check_filter};
 
     const MAX_JOB_BYTES: usize = 512;
-    const MAX_QUEUED: usize = 2_000;
+    const MAX_QUEUED: usize = 4_000;
     const MAX_WAITING: usize = 100;
 
     pub fn queue(job: &str) -> Result<(), Error> {

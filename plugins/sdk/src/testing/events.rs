@@ -174,3 +174,21 @@ impl Arrival {
         })
     }
 }
+
+/// Creates the receipt with which the wallet service of this number confirms a zap of an event (NIP-57).
+pub fn zap_receipt(wallet: u8, sender: &str, zapped: &Event) -> Event {
+    let tag = |name: &str, value: &str| vec![name.to_owned(), value.to_owned()];
+    let mut tags = vec![tag("p", &zapped.pubkey), tag("e", &zapped.id)];
+    let request = serde_json::json!({
+        "id": format!("{sender:.8}{:.56}", zapped.id),
+        "pubkey": sender,
+        "created_at": zapped.created_at,
+        "kind": 9_734,
+        "tags": tags,
+        "content": "",
+        "sig": zapped.sig,
+    });
+    tags.extend([tag("bolt11", "lnbc210n1"), tag("description", &request.to_string())]);
+    let id = format!("{wallet:02x}{sender:.6}{:.56}", zapped.id);
+    Event { id, pubkey: author(wallet), kind: crate::zaps::RECEIPT, tags, ..note("") }
+}

@@ -72,6 +72,10 @@ pub mod log {
     use super::ask;
     use crate::bindings::nostr_gateway::plugin::log::Level;
 
+    pub fn report_problem(message: &str) {
+        ask("log", |state| state.log.push(format!("problem: {message}")));
+    }
+
     pub fn write(level: Level, message: &str) {
         let level = match level {
             Level::Trace => "trace",
@@ -170,7 +174,23 @@ pub mod lookup {
 
 pub mod facts {
     use super::ask;
-    use crate::facts::AuthorClass;
+    use crate::{
+        Event,
+        facts::{Admission, AuthorClass},
+    };
+
+    pub fn admission_of_author() -> Option<Admission> {
+        ask("facts", |state| state.moderation.admission_of_author())
+    }
+
+    pub fn admission_of(pubkey: &str) -> Option<Admission> {
+        let admission = ask("facts", |state| state.moderation.admission_of(pubkey));
+        admission.filter(|admission| *admission != Admission::PrivateTopic)
+    }
+
+    pub fn is_signed(event: &Event) -> bool {
+        ask("facts", |state| !state.moderation.forged.contains(&event.id))
+    }
 
     pub fn class_of_author() -> AuthorClass {
         ask("facts", |state| state.moderation.class_of_author())

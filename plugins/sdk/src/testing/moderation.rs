@@ -6,7 +6,12 @@ use super::{
     Gateway,
     store::{check_filter, require_key},
 };
-use crate::{Event, facts::AuthorClass, hiding, known_authors, lookup::Filter};
+use crate::{
+    Event,
+    facts::{Admission, AuthorClass},
+    hiding, known_authors,
+    lookup::Filter,
+};
 
 const MAX_REQUESTS: usize = 64;
 const MAX_NAMED: usize = 1_000;
@@ -25,6 +30,9 @@ pub struct Moderation {
     pub owners: BTreeSet<String>,
     known: BTreeSet<String>,
     named: Vec<String>,
+    admitted: BTreeMap<String, Admission>,
+    /// The ids of events whose signatures count as wrong.
+    pub forged: BTreeSet<String>,
     pub neighbor: Option<String>,
     pub revision: u64,
     /// By event id.
@@ -49,11 +57,24 @@ impl Moderation {
     pub fn class_of_author(&self) -> AuthorClass {
         if self.owners.contains(&self.author) {
             AuthorClass::Kept
-        } else if self.known.contains(&self.author) || self.named.contains(&self.author) {
+        } else if self.known.contains(&self.author)
+            || matches!(self.admission_of_author(), Some(Admission::Moderator | Admission::Listed))
+        {
             AuthorClass::Known
         } else {
             AuthorClass::Stranger
         }
+    }
+
+    pub fn admission_of_author(&self) -> Option<Admission> {
+        self.admission_of(&self.author)
+    }
+
+    pub fn admission_of(&self, pubkey: &str) -> Option<Admission> {
+        if self.named.iter().any(|named| named == pubkey) {
+            return Some(Admission::Moderator);
+        }
+        self.admitted.get(pubkey).copied()
     }
 
     pub fn hide(&mut self, hidden: Hidden) {
@@ -96,6 +117,20 @@ impl Gateway {
     #[must_use]
     pub fn with_known(self, pubkey: &str) -> Self {
         self.0.borrow_mut().moderation.known.insert(pubkey.to_owned());
+        self
+    }
+
+    /// Adds an author that the operator has let in.
+    #[must_use]
+    pub fn with_admitted(self, pubkey: &str, admission: Admission) -> Self {
+        self.0.borrow_mut().moderation.admitted.insert(pubkey.to_owned(), admission);
+        self
+    }
+
+    /// Makes [`facts::is_signed`](crate::facts::is_signed) fail for an event. It passes all others.
+    #[must_use]
+    pub fn with_forged(self, id: &str) -> Self {
+        self.0.borrow_mut().moderation.forged.insert(id.to_owned());
         self
     }
 

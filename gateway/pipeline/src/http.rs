@@ -32,6 +32,9 @@ pub struct HttpResponse {
 pub enum HttpError {
     #[error("{0}")]
     Denied(String),
+    /// With the host. Its address would tell a plugin about the local network.
+    #[error("{0} has a private address")]
+    PrivateAddress(String),
     #[error("{0}")]
     RateLimited(String),
     #[error("{0}")]

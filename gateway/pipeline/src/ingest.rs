@@ -230,7 +230,7 @@ impl Ingest {
     /// stored one keeps what it has. `former` is the pool that the file names.
     pub async fn submit_under_budget(&self, candidate: Candidate, former: Option<Pool>) -> Outcome {
         let account = Account::of_import(&candidate, former, &self.routing, unix_now())
-            .and_then(|account| account.for_class(self.budgets.class_of(&candidate.event.pubkey)));
+            .and_then(|account| self.budgets.account_for(&candidate.event.pubkey, account));
         let admitted = Admission { account: Ok(account), delivery: None };
         self.submit_with(candidate, None, Some(admitted)).await.0
     }

@@ -2,7 +2,7 @@
 //! rules; they change rarely.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::{
         Arc,
@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, Network, PublicKey, Reason, kinds};
 use tokio::sync::watch;
 
-use super::{PeerId, StoreError};
+use super::{Budgets, PeerId, StoreError};
 
 /// Limit on the entries of one list.
 pub const MAX_ENTRIES: usize = 100_000;
@@ -229,6 +229,10 @@ pub struct Moderation {
     turn: tokio::sync::Mutex<()>,
     changes: AtomicU64,
     lifted: watch::Sender<()>,
+    /// `access.pubkeys`.
+    configured_keys: BTreeSet<PublicKey>,
+    /// They are told of all listed keys.
+    budgets: Budgets,
 }
 
 impl Moderation {
@@ -245,6 +249,21 @@ impl Moderation {
             }
         }
         Ok(Self { rules: ArcSwap::from_pointee(rules), store: Some(store), ..Self::default() })
+    }
+
+    /// Tells the budgets from now on which keys are listed: these and the allowed ones, unless they are banned.
+    pub fn with_listed_keys(self, configured_keys: &[PublicKey], budgets: Budgets) -> Self {
+        let configured_keys = configured_keys.iter().copied().collect();
+        let moderation = Self { configured_keys, budgets, ..self };
+        moderation.update_listed_keys();
+        moderation
+    }
+
+    fn update_listed_keys(&self) {
+        let rules = self.rules.load();
+        let keys = self.configured_keys.iter().chain(rules.allowed_pubkeys.keys());
+        let listed = keys.filter(|key| !rules.banned_pubkeys.contains_key(key));
+        self.budgets.authors().set_listed(listed.copied().collect());
     }
 
     /// A snapshot of the current rules.
@@ -307,6 +326,7 @@ impl Moderation {
             self.changes.fetch_add(1, Ordering::AcqRel);
             return Err(error.into());
         }
+        self.update_listed_keys();
         if lifts_ban {
             self.lifted.send_replace(());
         }

@@ -98,6 +98,19 @@ impl Origin {
         self
     }
 
+    /// The same origin, but a client is an outsider: see [`Viewer::is_outsider`].
+    pub fn by_outsider(mut self) -> Self {
+        if let Self::Client { viewer, .. } = &mut self {
+            *viewer = Arc::new(Viewer::clone(viewer).into_outsider());
+        }
+        self
+    }
+
+    /// Whether it stands for an unknown client, as [`Self::of_log_name`] returns one.
+    pub fn is_from_log(&self) -> bool {
+        matches!(self, Self::Client { connection: 0, address, .. } if *address == Ipv6Addr::UNSPECIFIED)
+    }
+
     /// The read access of the client that published the event.
     pub fn viewer(&self) -> Option<&Viewer> {
         match self {

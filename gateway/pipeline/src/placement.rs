@@ -221,7 +221,7 @@ impl Placing<'_> {
                 | Target::Marked(_)
                 | Target::Restored(_)
                 | Target::Shared(_)
-                | Target::Released(_),
+                | Target::Released { .. },
             ) => self.by_topics(),
         };
         if kinds::is_for_parties_only(self.event.kind) {
@@ -287,14 +287,19 @@ impl Placing<'_> {
             Target::Topics(topics) => !topics.is_empty(),
             // The answered event became private while sharing was deferred. The answer may enter that topic
             // if its client is trusted, also wrote the answered event, or may use the topic.
-            Target::Released(_) => related.present.as_ref().is_some_and(|present| {
-                let Some(writer) = present.writer else { return true };
-                let admits = |topic| routing.private.admits_writer(topic, event.pubkey, writer);
-                related
-                    .answered
-                    .iter()
-                    .all(|target| target.writer == Some(writer) || target.topics.iter().all(admits))
-            }),
+            Target::Released { is_trusted, .. } => {
+                related.present.as_ref().is_some_and(|present| {
+                    let writer = present.writer;
+                    let admits = |topic: &TopicName| {
+                        routing.private.admits_writer(topic, event.pubkey, writer)
+                    };
+                    let may_answer = |target: &Placement| {
+                        writer.is_some() && target.writer == writer
+                            || target.topics.iter().all(admits)
+                    };
+                    *is_trusted && writer.is_none() || related.answered.iter().all(may_answer)
+                })
+            }
             Target::Found(_)
             | Target::Marked(_)
             | Target::Restored(_)
@@ -444,7 +449,7 @@ impl Placing<'_> {
             | Target::Marked(_)
             | Target::Restored(_)
             | Target::Shared(_)
-            | Target::Released(_)
+            | Target::Released { .. }
             | Target::Successor(_)
             | Target::Approved(_) => return None,
         };

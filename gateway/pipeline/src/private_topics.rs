@@ -190,15 +190,28 @@ impl PrivateTopics {
         self.has(name, |topic| topic.guests.contains(key) && topic.is_confirmed(key))
     }
 
+    /// Whether a member or guest has written an event that is in these topics. Replicas take the events of all
+    /// their clients, and streams those of anybody.
+    pub fn is_written_inside(&self, topics: &[TopicName], origin: &Origin) -> bool {
+        let has_access = match origin {
+            Origin::Upstream { .. } => false,
+            Origin::Client { viewer, .. } if !origin.is_from_log() => {
+                topics.iter().any(|topic| viewer.may_read_topic(topic))
+            }
+            _ => !topics.is_empty(),
+        };
+        has_access && topics.iter().all(|topic| self.way_out(topic) == WayOut::PrivateTopic)
+    }
+
     /// Whether the author of a stored event, or the web site that wrote it, may use the topic.
     pub(super) fn admits_writer(
         &self,
         name: &TopicName,
         author: PublicKey,
-        writer: WriterId,
+        writer: Option<WriterId>,
     ) -> bool {
         self.has(name, |topic| {
-            let site = topic.sites.iter().find(|site| WriterId::of(site) == writer);
+            let site = topic.sites.iter().find(|site| Some(WriterId::of(site)) == writer);
             topic.admits(&[author].into(), site.map(String::as_str))
         })
     }

@@ -11,7 +11,7 @@ use std::{
 
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName};
 use parking_lot::Mutex;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 
 use crate::{DiscardReason, updates::prefix};
 
@@ -65,12 +65,18 @@ pub struct Retries {
     requests: Mutex<Vec<RetryRequest>>,
     released: broadcast::Sender<Arc<Released>>,
     generation: AtomicU64,
+    for_streams: watch::Sender<()>,
 }
 
 impl Default for Retries {
     fn default() -> Self {
         let released = broadcast::Sender::new(MAX_RELEASES);
-        Self { requests: Mutex::default(), released, generation: AtomicU64::default() }
+        Self {
+            requests: Mutex::default(),
+            released,
+            generation: AtomicU64::default(),
+            for_streams: watch::Sender::default(),
+        }
     }
 }
 
@@ -95,6 +101,15 @@ impl Retries {
             // Fails only without receivers.
             let _ = self.released.send(Arc::new(released));
         }
+    }
+
+    /// Changes when a plugin has made refused events of streams due.
+    pub fn for_streams(&self) -> watch::Receiver<()> {
+        self.for_streams.subscribe()
+    }
+
+    pub fn wake_streams(&self) {
+        self.for_streams.send_replace(());
     }
 
     /// Changes when events may be stored that peers were told are discarded here.

@@ -1,13 +1,12 @@
 //! The review queue: events that a plugin or the gateway holds until the operator or a plugin's job decides.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_protocol::Reason;
-use nostr_gateway_protocol::{Event, EventId};
+use nostr_gateway_protocol::{Event, EventId, Filter, Reason};
 use serde::{Deserialize, Serialize};
 
-use super::{Placement, StoreError};
+use super::{Origin, Placement, StoreError, WriterId};
 use crate::budget::Account;
 
 /// The [`PendingReview::reason`] of an event of a private topic that no present member has vouched for.
@@ -38,6 +37,26 @@ pub struct Waiting {
     pub needs_review: bool,
     /// It stays in its budget when a job releases it.
     pub account: Option<Account>,
+    /// Each source has its share of the queue: see [`Self::source_of`].
+    #[serde(default)]
+    pub source: i64,
+}
+
+impl Waiting {
+    /// Identifies a client's address, a neighbor, or a relay of a stream. Profiles have a share of their own,
+    /// because they end the wait of other events.
+    pub fn source_of(event: &Event, origin: &Origin) -> i64 {
+        let sender = match (origin, origin.peer()) {
+            (Origin::Client { address: IpAddr::V6(address), .. }, _) => {
+                format!("{:x?}", &address.segments()[..4])
+            }
+            (Origin::Client { address, .. }, _) => address.to_string(),
+            (_, Some((_, peer))) => peer.to_string(),
+            (_, None) => origin.log_name(),
+        };
+        let share = if event.kind == 0 { "profiles" } else { "events" };
+        WriterId::of(&format!("{share} of {sender}")).0
+    }
 }
 
 /// How the wait for one plugin ends.
@@ -75,6 +94,22 @@ pub trait ReviewQueue: Send + Sync + 'static {
         plugin: String,
         needs_review: bool,
     ) -> BoxFuture<'_, Result<bool, StoreError>>;
+
+    /// Records that a job refuses a stream's event in the queue, so that the plugin can have it fetched again. If
+    /// the job could not decide, that also happens after a backoff.
+    fn record_stream_refusal(
+        &self,
+        id: EventId,
+        plugin: String,
+        is_undecided: bool,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
+    /// Makes such refusals due. Only the filter's ids, authors and times count.
+    fn retry_stream_refusals(
+        &self,
+        plugin: String,
+        filter: Filter,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// For how many seconds the gateway has run since this time.
     fn running_since(&self, since: u64) -> BoxFuture<'_, Result<u64, StoreError>>;

@@ -166,6 +166,12 @@ pub trait EventWriter: Send + Sync + 'static {
         false
     }
 
+    /// Like [`Self::is_past_cutoff`], for an event that a stream keeps.
+    fn is_past_cutoff_of_streams(&self, event: &Event, topics: &[TopicName]) -> bool {
+        let _ = (event, topics);
+        false
+    }
+
     /// Takes a stored event out of the budgets, because a copy has arrived that no budget applies to.
     fn keep(&self, id: &EventId) -> Result<(), StoreError> {
         let _ = id;
@@ -397,6 +403,11 @@ pub trait EventReader: Send + Sync + 'static {
 
     /// Retention removes events in [`TopicPart::Rest`] of the topic that are older than this Unix time.
     fn kept_since(&self, topic: &TopicName) -> u64;
+
+    /// Like [`Self::kept_since`], for the events of streams, which limits remove earlier.
+    fn streams_since(&self, topic: &TopicName) -> u64 {
+        self.kept_since(topic)
+    }
 
     /// The events of strangers in this public topic are evicted if they are older than this Unix time.
     fn strangers_since(&self, topic: &TopicName) -> u64 {

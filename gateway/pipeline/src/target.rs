@@ -24,7 +24,8 @@ pub enum Target {
     /// profile, for a topic that has its author's note.
     Successor(TopicName),
     /// Its deferred sharing is due: it enters the topics that the policy chose when it was stored.
-    Released(Vec<TopicName>),
+    /// `is_trusted` is that of [`super::DeferredSharing`].
+    Released { topics: Vec<TopicName>, is_trusted: bool },
     /// Placed earlier, and now approved by the operator (see [`super::Ingest::approve`]), or staying local after
     /// its sharing was deferred.
     Approved(Placement),
@@ -76,7 +77,7 @@ impl Target {
             }
             Self::Topics(topics) | Self::Found(topics) => topics.clone(),
             Self::Shared(topic) | Self::Successor(topic) => vec![topic.clone()],
-            Self::Released(topics)
+            Self::Released { topics, .. }
             | Self::Restored(topics)
             | Self::Marked(Placement { topics, .. })
             | Self::Approved(Placement { topics, .. }) => routing.joined_among(topics),
@@ -90,6 +91,6 @@ impl Target {
 
     /// Whether limits and the policy have accepted the event before.
     pub(super) const fn is_decided(&self) -> bool {
-        matches!(self, Self::Released(_) | Self::Approved(_))
+        matches!(self, Self::Released { .. } | Self::Approved(_))
     }
 }

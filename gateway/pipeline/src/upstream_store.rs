@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_protocol::{EventId, PublicKey};
+use nostr_gateway_protocol::{Event, EventId, PublicKey};
 
 use super::{Seq, Span, StoreError};
 
@@ -135,6 +135,28 @@ pub trait UpstreamStore: Send + Sync + 'static {
 
     /// Loads the latest lifted bans after the one with this number, each with its own, oldest first.
     fn lifted_bans(&self, after: u64) -> BoxFuture<'_, Result<Vec<(u64, LiftedBan)>, StoreError>>;
+
+    /// Loads the events of a relay that wait for jobs.
+    fn waiting_events(&self, of: StreamRelay) -> BoxFuture<'_, Result<Vec<Event>, StoreError>>;
+
+    /// Loads only their ids.
+    fn waiting_ids(&self, of: StreamRelay) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>>;
+
+    /// Loads at most `max` events that jobs have refused, and that became due before this Unix time.
+    fn due_retries(
+        &self,
+        of: StreamRelay,
+        before: u64,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>>;
+
+    /// Records that these were fetched again. One that has become due since `before` stays due.
+    fn end_retries(
+        &self,
+        of: StreamRelay,
+        ids: Vec<EventId>,
+        before: u64,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Loads the dropped events of a stream, newest first.
     fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>>;

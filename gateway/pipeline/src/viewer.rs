@@ -36,7 +36,7 @@ pub enum Role {
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub role: Role,
-    /// `None` for trusted clients, and for pages that hide their origin.
+    /// `None` for trusted clients, and for others that cannot be told apart. Only `role` says who is trusted.
     pub writer: Option<WriterId>,
     /// The origin of an untrusted web page on this machine. Other machines can claim any origin.
     pub site: Option<Arc<str>>,
@@ -67,6 +67,7 @@ pub struct Viewer {
     headers: Option<Arc<ClientHeaders>>,
     /// For queries of the gateway itself, whose results no client or relay gets.
     sees_hidden: bool,
+    is_outsider: bool,
 }
 
 /// What a client's request says about its software. Only plugins use it.
@@ -312,6 +313,20 @@ impl Viewer {
     /// Whether it acts for the user of this machine.
     pub const fn is_trusted(&self) -> bool {
         matches!(self.identity.role, Role::Operator | Role::Program)
+    }
+
+    /// Whether the authors that it publishes for are users of this machine.
+    pub const fn is_local_user(&self) -> bool {
+        self.is_trusted() && !self.is_outsider
+    }
+
+    /// Whether it may not write, except for the event at hand (`access.open_to_replies`).
+    pub const fn is_outsider(&self) -> bool {
+        self.is_outsider
+    }
+
+    pub(super) fn into_outsider(self) -> Self {
+        Self { is_outsider: true, ..self }
     }
 
     /// See [`Identity::is_visitor`].

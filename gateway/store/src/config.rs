@@ -19,7 +19,8 @@ section! {
         /// missing. `false` deletes it.
         search: bool = true, Switch;
         /// Maximum size of the database with the search index, in bytes; 0 is unlimited. Strangers' events
-        /// are removed first, then those of known authors, then the oldest others; events of owners never.
+        /// are removed first, then those of known authors, then those of streams, then the others; events of owners
+        /// never. Within each class, hidden events go first, and then the oldest.
         /// The kinds that `[[retention]]` spares by default are removed last.
         max_bytes: u64 = 0, Number(0, MAX_BYTES);
         /// Write all pages of a commit to SQLite's write-ahead log at once, which is faster. With `false`,
@@ -44,8 +45,8 @@ pub enum Durability {
 
 section! {
     /// Rules that limit the age, number or size of stored events. Each needs `max_age_s`, `max_events` or
-    /// `max_bytes`. Events of strangers are removed first, then those of known authors, then the rest, each
-    /// oldest first. Events of owners are never removed. A removed event leaves all its topics, and deletions
+    /// `max_bytes`. Events of strangers are removed first, then those of known authors, then those of streams,
+    /// then the rest. Within each class, hidden events go first, and then the oldest. Events of owners are never removed. A removed event leaves all its topics, and deletions
     /// stay in effect. A new event that a rule would remove at once is refused, from any source. Removal runs
     /// in the background: a limit can be exceeded by about 20,000 events, and then new events wait.
     /// `nostr-gateway retention --dry-run` shows what would be removed.

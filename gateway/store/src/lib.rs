@@ -60,6 +60,7 @@ mod search;
 mod sites;
 pub mod sqlite;
 mod start;
+mod stream_retries;
 mod tables;
 mod tag_keys;
 mod totals;
@@ -332,6 +333,13 @@ impl EventWriter for Store {
 
     fn is_past_cutoff(&self, event: &Event, topics: &[TopicName], pool: Pool) -> bool {
         self.retention_filter.is_past_cutoff(event, topics, pool)
+            && !self.memory.budgets.authors().is_admitted(&event.pubkey)
+    }
+
+    fn is_past_cutoff_of_streams(&self, event: &Event, topics: &[TopicName]) -> bool {
+        self.retention_filter.is_past_cutoff_of(Class::Streamed, event, topics)
+            && !self.memory.budgets.authors().is_admitted(&event.pubkey)
+            && !self.owners().contains(&event.pubkey)
     }
 
     fn keep(&self, id: &EventId) -> Result<(), StoreError> {
@@ -560,6 +568,10 @@ impl EventReader for Store {
 
     fn kept_since(&self, topic: &TopicName) -> u64 {
         self.retention_filter.open_since(topic, unix_now())
+    }
+
+    fn streams_since(&self, topic: &TopicName) -> u64 {
+        self.kept_since(topic).max(self.retention_filter.since(Class::Streamed, topic))
     }
 
     fn strangers_since(&self, topic: &TopicName) -> u64 {

@@ -77,17 +77,19 @@ impl ProblemSource for Store {
 }
 
 fn queue_full(queue: &QueueUse) -> Problem {
-    let effect = |what| {
-        format!(
-            "{} events wait for {what}, so further ones that plugins hold are refused",
-            queue.events
-        )
-    };
     if queue.is_for_jobs {
-        Problem::new(ProblemCode::QueueFull, "jobs", effect("the jobs of plugins"))
+        let effect = format!(
+            "{} events wait for the jobs of plugins, so further ones from the busiest sources are refused",
+            queue.events
+        );
+        Problem::new(ProblemCode::QueueFull, "jobs", effect)
             .remedy("mend or disable the plugin that they wait for", "waiting")
     } else {
-        Problem::new(ProblemCode::QueueFull, "review", effect("your review"))
+        let effect = format!(
+            "{} events wait for your review, so further ones that plugins hold are refused",
+            queue.events
+        );
+        Problem::new(ProblemCode::QueueFull, "review", effect)
             .remedy("approve or reject them", "review list")
     }
 }

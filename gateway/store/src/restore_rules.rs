@@ -87,6 +87,7 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("upstream_groups", FromBackup),
     ("upstream_latest_posts", FromBackup),
     ("upstream_paused", Kept(Step::Rows)),
+    ("upstream_retries", FromBackup),
     ("upstream_up", FromBackup),
     ("vanished", Merged(Step::Events)),
 ];

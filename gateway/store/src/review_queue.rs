@@ -5,21 +5,24 @@ use nostr_gateway_pipeline::{
     Audience, Origin, Placement, StoreError,
     review::{PendingReview, Queued, ReviewQueue, Waiting},
 };
-use nostr_gateway_protocol::EventId;
+use nostr_gateway_protocol::{EventId, Filter};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
     Store, audience, discarded,
     memory::topic_versions::ChangeTracker,
-    removed_private,
+    removed_private, stream_retries,
     write::{queue::WriteCommand, remove},
 };
 
-/// Limits of the queue: more than a person reviews, and one author cannot fill it. Events that wait for
-/// jobs have the same limits for themselves.
+/// Limits of the queue for review: more than a person reviews.
 const MAX_EVENTS: i64 = 2_000;
 const MAX_BYTES: i64 = 16 << 20;
-/// An author may use one of this many parts.
+/// Limits of the queue for jobs. A source may use as much as it leaves free, so the first gets half, the second
+/// a quarter, and a newcomer always finds room.
+const MAX_JOB_EVENTS: i64 = 2 * MAX_EVENTS;
+const MAX_JOB_BYTES: i64 = 2 * MAX_BYTES;
+/// An author may use one of this many parts of the smaller limits.
 const PARTS: i64 = 20;
 /// With fewer free bytes, ordinary events no longer fit.
 const MIN_FREE_BYTES: i64 = 64 << 10;
@@ -28,6 +31,7 @@ const MIN_FREE_BYTES: i64 = 64 << 10;
 pub(crate) struct QueueUse {
     pub is_for_jobs: bool,
     pub events: u64,
+    /// For jobs: a source has used its share.
     pub is_full: bool,
     /// When its oldest event was received, in Unix seconds.
     pub oldest: u64,
@@ -48,9 +52,19 @@ impl Store {
 
     /// The queues that have events.
     pub(crate) async fn queue_use(&self) -> Result<Vec<QueueUse>, StoreError> {
-        let sql = "SELECT waiting IS NOT NULL, count(*), count(*) >= ?1 OR total(bytes) > ?2, \
-                   min(received_at) FROM review_queue GROUP BY 1";
-        self.select(sql, [MAX_EVENTS, MAX_BYTES - MIN_FREE_BYTES], |row| {
+        let sql = "SELECT is_for_jobs, sum(events), iif(is_for_jobs, \
+                   sum(events) + max(events) >= ?3 OR sum(bytes) + max(bytes) > ?4, \
+                   sum(events) >= ?1 OR sum(bytes) > ?2), min(oldest) FROM ( \
+                   SELECT waiting IS NOT NULL AS is_for_jobs, count(*) AS events, total(bytes) AS bytes, \
+                   min(received_at) AS oldest FROM review_queue GROUP BY 1, waiting ->> 'source') \
+                   GROUP BY 1";
+        let limits = [
+            MAX_EVENTS,
+            MAX_BYTES - MIN_FREE_BYTES,
+            MAX_JOB_EVENTS,
+            MAX_JOB_BYTES - MIN_FREE_BYTES,
+        ];
+        self.select(sql, limits, |row| {
             Ok(QueueUse {
                 is_for_jobs: row.get(0)?,
                 events: row.get::<_, i64>(1)?.cast_unsigned(),
@@ -109,19 +123,36 @@ fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<b
         set_waiting(connection, &event.id, &waiting)?;
         return Ok(true);
     }
-    let bytes = event.json().len() as i64;
-    let has_room = connection
-        .prepare_cached(
-            "SELECT count(*) < ?3 AND total(bytes) + ?2 <= ?4 AND total(pubkey = ?1) < ?3 / ?5 \
-             AND total(bytes * (pubkey = ?1)) < ?4 / ?5 FROM review_queue WHERE (waiting IS NULL) = ?6",
-        )?
-        .query_row(params![event.pubkey.0, bytes, MAX_EVENTS, MAX_BYTES, PARTS, review.waiting.is_none()], |row| {
-            row.get(0)
-        })?;
+    let has_room = has_room(connection, review)?;
     if has_room {
         put(connection, review)?;
     }
     Ok(has_room)
+}
+
+fn has_room(connection: &Connection, review: &PendingReview) -> rusqlite::Result<bool> {
+    let PendingReview { event, origin, waiting, .. } = review;
+    let new_bytes = event.json().len() as i64;
+    let (events, bytes, author_events, author_bytes): (i64, i64, i64, i64) = connection
+        .prepare_cached(
+            "SELECT count(*), coalesce(sum(bytes), 0), coalesce(sum(pubkey = ?1), 0), \
+             coalesce(sum(bytes * (pubkey = ?1)), 0) FROM review_queue WHERE (waiting IS NULL) = ?2",
+        )?
+        .query_row(params![event.pubkey.0, waiting.is_none()], |row| row.try_into())?;
+    let author_has_room = author_events < MAX_EVENTS / PARTS && author_bytes < MAX_BYTES / PARTS;
+    let Some(waiting) = waiting else {
+        return Ok(author_has_room && events < MAX_EVENTS && bytes + new_bytes <= MAX_BYTES);
+    };
+    let (source_events, source_bytes): (i64, i64) = connection
+        .prepare_cached(
+            "SELECT count(*), coalesce(sum(bytes), 0) FROM review_queue WHERE waiting ->> 'source' = ?1",
+        )?
+        .query_row([waiting.source], |row| row.try_into())?;
+    // One page of a backfill may be all by one author, and the stream slows down by itself.
+    let is_from_stream = matches!(Origin::of_log_name(origin), Origin::Upstream { .. });
+    Ok((author_has_room || is_from_stream)
+        && events + source_events < MAX_JOB_EVENTS
+        && bytes + source_bytes + new_bytes <= MAX_JOB_BYTES)
 }
 
 /// Adds an event whatever the limits are, unless it is in the queue.
@@ -259,6 +290,27 @@ impl ReviewQueue for Store {
         })
         .map_ok(|count| count > 0)
         .boxed()
+    }
+
+    fn record_stream_refusal(
+        &self,
+        id: EventId,
+        plugin: String,
+        is_undecided: bool,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.change(move |connection| {
+            stream_retries::record(connection, &id, &plugin, is_undecided)
+        })
+        .map_ok(drop)
+        .boxed()
+    }
+
+    fn retry_stream_refusals(
+        &self,
+        plugin: String,
+        filter: Filter,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.make_stream_refusals_due(plugin, filter).boxed()
     }
 
     fn running_since(&self, since: u64) -> BoxFuture<'_, Result<u64, StoreError>> {

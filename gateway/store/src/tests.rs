@@ -58,7 +58,7 @@ async fn write_as(
     write_from(store, event, topics, private, client()).await
 }
 
-async fn write_from(
+pub(crate) async fn write_from(
     store: &Arc<Store>,
     event: &VerifiedEvent,
     topics: &[&str],

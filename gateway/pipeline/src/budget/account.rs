@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Candidate, LocalReason, Origin, Owners, PeerId, PrivateTopics, Role, Routing, Target,
+    Candidate, LocalReason, Origin, Owners, PeerId, PrivateTopics, Role, Routing, Target, Viewer,
     origin::INBOX, viewer::parties,
 };
 
@@ -14,6 +14,8 @@ use crate::{
 pub enum Class {
     Stranger,
     Known,
+    /// What streams have brought and keep. No author has this class, and no budget applies.
+    Streamed,
     Kept,
 }
 
@@ -28,9 +30,9 @@ pub enum Pool {
     Strangers = 0,
     /// What peers, caches and web pages deliver of known authors.
     Known = 1,
-    /// Direct messages to owners.
+    /// Direct messages to owners, and those of outsiders to listed keys.
     Messages = 2,
-    /// What caches and web pages write of strangers.
+    /// What caches, web pages and outsiders write of strangers.
     Clients = 3,
     /// What clients on other machines write of strangers. The operator let them in, so it has no default limit.
     Remote = 4,
@@ -96,8 +98,9 @@ impl Account {
             Origin::Upstream { stream, .. } if **stream == *INBOX => (Pool::Messages, 0),
             Origin::Upstream { .. } | Origin::Import => return None,
             Origin::Client { viewer, .. } => match (viewer.role(), target) {
+                _ if viewer.is_outsider() => (Pool::Clients, writer_key(viewer)),
                 (Role::Remote | Role::Relay { .. }, _) => (Pool::Remote, 0),
-                (Role::Page, _) => (Pool::Clients, viewer.writer().map_or(0, |writer| writer.0)),
+                (Role::Page, _) => (Pool::Clients, writer_key(viewer)),
                 (Role::Program, Target::Routed(rule))
                     if matches!(rule.local, Some(Localhost | CachingClient | Old | NotOwner))
                         && !viewer.is_author(event) =>
@@ -107,13 +110,12 @@ impl Account {
                 (Role::Program | Role::Operator, _) => return None,
             },
         };
-        let is_for_owner = kinds::is_for_parties_only(event.kind)
-            && parties(event).any(|key| owners.contains(&key));
-        let (pool, key) = if is_for_owner {
-            (Pool::Messages, (now() / 3_600).cast_signed())
-        } else {
-            (pool, key)
-        };
+        // An outsider's message is accepted only if it is for an owner or a listed key.
+        let is_message = kinds::is_for_parties_only(event.kind)
+            && (parties(event).any(|key| owners.contains(&key))
+                || origin.viewer().is_some_and(Viewer::is_outsider));
+        let (pool, key) =
+            if is_message { (Pool::Messages, (now() / 3_600).cast_signed()) } else { (pool, key) };
         Some(Self { pool, topic: None, peer: None, key })
     }
 
@@ -154,11 +156,17 @@ impl Account {
     }
 
     /// The account for an author of this class; `None` if the event is kept.
-    pub fn for_class(self, class: Class) -> Option<Self> {
+    pub(super) fn for_class(self, class: Class) -> Option<Self> {
         match (class, self.pool) {
             (Class::Stranger, _) | (Class::Known, Pool::Messages) => Some(self),
-            (Class::Kept, _) | (Class::Known, Pool::Remote | Pool::Existing) => None,
+            (Class::Kept | Class::Streamed, _) | (Class::Known, Pool::Remote | Pool::Existing) => {
+                None
+            }
             (Class::Known, _) => Some(Self { pool: Pool::Known, ..self }),
         }
     }
+}
+
+fn writer_key(viewer: &Viewer) -> i64 {
+    viewer.writer().map_or(0, |writer| writer.0)
 }

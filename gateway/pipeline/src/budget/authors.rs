@@ -1,13 +1,14 @@
 //! The known authors, in memory and shared by all threads. The store computes them from follow lists.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use arc_swap::ArcSwap;
 use nostr_gateway_protocol::PublicKey;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -33,7 +34,8 @@ pub struct Follows {
     pub indirect: Vec<PublicKey>,
     /// The authors whose follow lists count.
     pub sources: Vec<PublicKey>,
-    /// All of the above, the users of local programs, and those who are known only from private lists.
+    /// All of the above, the users of local programs, listed keys, and those who are known only from private
+    /// lists. No request names them.
     pub known: Vec<PublicKey>,
 }
 
@@ -44,8 +46,10 @@ pub struct Authors {
     users: RwLock<HashMap<PublicKey, u64>>,
     /// Since when new users have waited for an update.
     collecting_since: Mutex<Option<u64>>,
-    /// Named by plugins; sorted.
-    named: Mutex<Vec<PublicKey>>,
+    /// Named by plugins, as moderators are; sorted.
+    named: ArcSwap<Vec<PublicKey>>,
+    /// In `access.pubkeys` or allowed, and not banned.
+    listed: ArcSwap<BTreeSet<PublicKey>>,
     /// An event of one of these was removed without the knowledge of plugins.
     has_named_removal: AtomicBool,
     wake: Mutex<Option<crossbeam_channel::Sender<()>>>,
@@ -53,7 +57,31 @@ pub struct Authors {
 
 impl Authors {
     pub fn is_known(&self, author: &PublicKey) -> bool {
-        self.follows.borrow().known.binary_search(author).is_ok()
+        self.follows.borrow().known.binary_search(author).is_ok() || self.is_listed(author)
+    }
+
+    /// Whether the operator has let this author in: as a listed key, or as a moderator.
+    pub fn is_admitted(&self, author: &PublicKey) -> bool {
+        self.is_listed(author) || self.is_named(author)
+    }
+
+    pub fn is_listed(&self, author: &PublicKey) -> bool {
+        self.listed.load().contains(author)
+    }
+
+    pub fn is_named(&self, author: &PublicKey) -> bool {
+        self.named.load().binary_search(author).is_ok()
+    }
+
+    pub fn listed(&self) -> Arc<BTreeSet<PublicKey>> {
+        self.listed.load_full()
+    }
+
+    pub fn set_listed(&self, keys: BTreeSet<PublicKey>) {
+        if **self.listed.load() != keys {
+            self.listed.store(Arc::new(keys));
+            self.mark_outdated();
+        }
     }
 
     /// Whether a new follow list of this author changes who is known.
@@ -76,20 +104,20 @@ impl Authors {
     }
 
     pub fn named(&self) -> Vec<PublicKey> {
-        self.named.lock().clone()
+        self.named.load().to_vec()
     }
 
     /// Sets the authors that plugins name as known, sorted.
     pub fn set_named(&self, keys: &[PublicKey]) {
-        let previous = std::mem::replace(&mut *self.named.lock(), keys.to_vec());
-        if previous != keys {
+        if **self.named.load() != keys {
+            self.named.store(Arc::new(keys.to_vec()));
             self.mark_outdated();
         }
     }
 
     /// Records that events of these authors have expired, or were evicted or deleted by the operator.
     pub fn record_removals(&self, authors: &[PublicKey]) {
-        if authors.iter().any(|author| self.named.lock().binary_search(author).is_ok()) {
+        if authors.iter().any(|author| self.is_named(author)) {
             self.has_named_removal.store(true, Ordering::SeqCst);
         }
     }

@@ -143,6 +143,25 @@ impl Budgets {
         }
     }
 
+    /// The account that an event of this author gets in place of a stranger's; `None` if it is kept.
+    pub fn account_for(&self, author: &PublicKey, account: Account) -> Option<Account> {
+        let is_published_here =
+            matches!(account.pool, Pool::Remote | Pool::Clients | Pool::Messages);
+        if is_published_here && self.authors().is_admitted(author) {
+            return None;
+        }
+        account.for_class(self.class_of(author))
+    }
+
+    /// Whether a client that has authenticated with an admitted key sends a gift wrap, whose own key is random.
+    fn is_wrap_of_admitted(&self, Candidate { event, origin, .. }: &Candidate) -> bool {
+        event.kind == kinds::GIFT_WRAP
+            && origin.viewer().is_some_and(|viewer| {
+                !viewer.is_outsider()
+                    && viewer.keys().iter().any(|key| self.authors().is_admitted(key))
+            })
+    }
+
     /// Returns the previous level.
     pub fn set_disk_pressure(&self, pressure: DiskPressure) -> DiskPressure {
         pressure_of(self.0.pressure.swap(pressure as u8, Ordering::Relaxed))
@@ -194,8 +213,12 @@ impl Budgets {
             Delivery { topic: topic.clone(), peer, bytes, is_public, prepaid: 0 }
         });
         let class = self.class_of(&event.pubkey);
-        let account = Account::of(candidate, private, self.owners(), unix_now)
-            .and_then(|account| account.for_class(class));
+        let account = if self.is_wrap_of_admitted(candidate) {
+            None
+        } else {
+            Account::of(candidate, private, self.owners(), unix_now)
+                .and_then(|account| self.account_for(&event.pubkey, account))
+        };
         let is_stopped = match (&delivery, &account) {
             _ if class == Class::Kept || event.class() == kinds::Class::Ephemeral => false,
             (Some(delivery), _) => !self.has_disk_for_peers(delivery.is_public),
@@ -228,7 +251,7 @@ impl Budgets {
         };
         let key = kinds::is_request(event.kind).into();
         let account = Account { pool: Pool::Strangers, topic, peer: None, key };
-        let account = match account.for_class(self.class_of(&event.pubkey)) {
+        let account = match self.account_for(&event.pubkey, account) {
             Some(_) if !self.has_disk_for_peers(true) && !kinds::is_request(event.kind) => {
                 Err((Cause::Budget, Reason::new(Prefix::RateLimited, LOW_DISK)))
             }
@@ -322,5 +345,5 @@ pub(crate) fn is_by_local_user(event: &Event, origin: &Origin, is_shared: bool, 
         viewer.is_author(event) || is_shared && event.created_at.abs_diff(now) <= MAX_FRESH_AGE_S
     };
     event.kind != kinds::GIFT_WRAP
-        && origin.viewer().is_some_and(|viewer| viewer.is_trusted() && is_own(viewer))
+        && origin.viewer().is_some_and(|viewer| viewer.is_local_user() && is_own(viewer))
 }

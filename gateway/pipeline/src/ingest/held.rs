@@ -1,6 +1,6 @@
 //! Stores or deletes held events, when the operator or a plugin's job has decided.
 
-use nostr_gateway_protocol::{EventId, Reason, VerifiedEvent};
+use nostr_gateway_protocol::{EventId, Prefix, Reason, VerifiedEvent};
 
 use super::{Candidate, Ingest};
 use crate::{
@@ -41,7 +41,13 @@ impl Ingest {
         let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(()) };
         let origin = Origin::of_log_name(&held.origin);
         if let JobVerdict::Reject(reason) = verdict {
-            let plugin = Some(name.trim_end_matches(crate::PUBLIC_DATA).to_owned());
+            let plugin = name.trim_end_matches(crate::PUBLIC_DATA).to_owned();
+            // First, so that a crash cannot lose the event.
+            if matches!(origin, Origin::Upstream { .. }) {
+                let is_undecided = matches!(reason.prefix, Prefix::Error | Prefix::RateLimited);
+                queue.record_stream_refusal(id, plugin.clone(), is_undecided).await?;
+            }
+            let plugin = Some(plugin);
             let grounds =
                 Grounds { plugin: plugin.clone(), ..Grounds::verified(Cause::Plugin, reason) };
             if self.delete_held(queue, &held, grounds).await?
@@ -70,10 +76,11 @@ impl Ingest {
             let reason = Reason::error("its private topic no longer exists");
             return Ok(Outcome::Refused(Cause::Routing, reason));
         }
-        let (id, class) = (event.id, self.budgets.class_of(&event.pubkey));
-        let admitted = waiting
-            .and_then(|waiting| waiting.account)
-            .map(|account| Admission { account: Ok(account.for_class(class)), delivery: None });
+        let id = event.id;
+        let admitted = waiting.and_then(|waiting| waiting.account).map(|account| Admission {
+            account: Ok(self.budgets.account_for(&event.pubkey, account)),
+            delivery: None,
+        });
         let candidate = Candidate { event, origin, target: Target::Approved(placement) };
         let (outcome, _) = self.submit_with(candidate, None, admitted).await;
         if outcome.is_settled() {

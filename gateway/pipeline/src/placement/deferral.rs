@@ -3,7 +3,7 @@
 use nostr_gateway_protocol::{TopicName, kinds};
 
 use super::{Placing, WAITING};
-use crate::{Audience, LocalReason, Placement, SharingRule, Target};
+use crate::{Audience, LocalReason, Placement, SharingRule, Target, Viewer};
 
 /// The sharing of an event that stays local first: its client may prove to be a cache or send the same event to a
 /// private topic, or it may answer a private event. Unrelated to a plugin's [`crate::Decision::Hold`].
@@ -16,6 +16,8 @@ pub struct DeferredSharing {
     pub topics: Vec<TopicName>,
     /// `None` if it is due after some seconds.
     pub awaits: Option<Awaited>,
+    /// A program on this machine has published it.
+    pub is_trusted: bool,
 }
 
 /// What an answer waits for, however long that takes.
@@ -62,6 +64,9 @@ impl Placing<'_> {
             then: wanted.audience,
             topics: wanted.topics.clone(),
             awaits,
+            // After a review, the origin no longer describes the event's own client.
+            is_trusted: !self.way.target.is_decided()
+                && self.client().is_some_and(Viewer::is_local_user),
         };
         (now, Some(deferred))
     }
@@ -97,7 +102,7 @@ impl Placing<'_> {
             | Target::Restored(_)
             | Target::Shared(_)
             | Target::Successor(_)
-            | Target::Released(_) => false,
+            | Target::Released { .. } => false,
         };
         follows_answered
             && (related.answers_waiting || self.has_private_hint())

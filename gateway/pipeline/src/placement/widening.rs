@@ -46,7 +46,7 @@ impl Placing<'_> {
                 wanted.audience.is_private()
             }
             // A timeline in a private topic brought it back during its hold. A client's copy would have ended that.
-            Audience::Private if matches!(self.way.target, Target::Released(_)) => {
+            Audience::Private if matches!(self.way.target, Target::Released { .. }) => {
                 present.is_from_relay
             }
             Audience::Private if is_published && matches!(self.way.target, Target::Routed(_)) => {
@@ -96,7 +96,7 @@ impl Placing<'_> {
             // The store has checked that its audience allows the topic.
             (_, Target::Successor(_)) => Authority::Deliberate,
             (Origin::Import | Origin::Upstream { .. }, _) => Authority::ShareCopy,
-            (Origin::Client { .. }, Target::Released(_) | Target::Approved(_)) => {
+            (Origin::Client { .. }, Target::Released { .. } | Target::Approved(_)) => {
                 Authority::ShareLocal
             }
             (Origin::Client { .. }, _) if self.is_deliberate() => Authority::Deliberate,

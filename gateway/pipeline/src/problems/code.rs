@@ -64,6 +64,8 @@ codes! {
     CertificateExpiring = "certificate_expiring", Warning;
     /// Clients have come through a tunnel to the port for local programs.
     TunnelDetected = "tunnel_detected", Warning;
+    /// Listed keys can read each other's drafts and wallets.
+    DraftsShared = "drafts_shared", Warning;
     /// The configuration file has errors.
     ConfigInvalid = "config_invalid", Warning;
     /// Changed settings are not in effect yet.
@@ -110,6 +112,10 @@ codes! {
     PluginFailing = "plugin_failing", Serious;
     /// A plugin lacks the settings or grants that it needs to do anything.
     PluginIneffective = "plugin_ineffective", Warning;
+    /// A host that the operator has named has a private address, which a plugin may not contact.
+    PrivateAddress = "private_address", Serious;
+    /// A plugin reports a flaw in its settings or downloads.
+    PluginWarning = "plugin_warning", Warning;
     /// A new version of a plugin could not be loaded.
     PluginUpdateRefused = "plugin_update_refused", Warning;
     /// A job or the timer of a plugin fails.

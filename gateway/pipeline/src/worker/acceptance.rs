@@ -9,9 +9,9 @@ use super::{
     store_answers::{Disclosure, write_failure, written},
 };
 use crate::{
-    Audience, DiscardReason, EphemeralEvent, MAX_IN_FLIGHT, Outcome, StoreError, Target, Write,
-    WriteOutcome, answer::Answer, budget::is_by_local_user, hiding::Effects, placement::Placed,
-    refusals::Cause,
+    Audience, DiscardReason, EphemeralEvent, MAX_IN_FLIGHT, Outcome, StoreError, Target, Viewer,
+    Write, WriteOutcome, answer::Answer, budget::is_by_local_user, hiding::Effects,
+    placement::Placed, refusals::Cause,
 };
 
 pub(super) fn accept(mut deciding: PendingDecision, effects: Effects, shared: &Shared) {
@@ -46,8 +46,9 @@ fn note_local_user(deciding: &PendingDecision, shared: &Shared) {
     let PendingDecision { event, way, related, placed, .. } = deciding;
     let is_shared = matches!(placed.wanted.audience, Audience::Public | Audience::Private);
     let is_by_user = match (&way.target, &related.present) {
-        // Its sharing was deferred. A writer was saved with it only if its client was not trusted.
-        (Target::Released(_), Some(present)) => present.writer.is_none(),
+        (Target::Released { is_trusted, .. }, Some(present)) => {
+            *is_trusted && present.writer.is_none()
+        }
         (_, Some(_)) => false,
         (_, None) => is_by_local_user(event, &way.origin, is_shared, way.received_at),
     };
@@ -90,9 +91,12 @@ fn deliver(deciding: PendingDecision, shared: &Shared) {
 }
 
 /// Takes an event of a private topic out of the budgets, also if a public topic has delivered it before.
-/// The copies of a stream stay in them.
+/// The copies of a stream stay in them, and so does what outsiders write.
 fn exempt_private_from_budgets(deciding: &mut PendingDecision, shared: &Shared) {
     let PendingDecision { event, way, related, placed, account, .. } = deciding;
+    if way.origin.viewer().is_some_and(Viewer::is_outsider) {
+        return;
+    }
     if way.is_copy() {
         // The tombstone for an event of a topic must last as long as that event would have.
         let deletes = kinds::is_request(event.kind) && !related.obsoleted.is_empty();

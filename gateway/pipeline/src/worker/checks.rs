@@ -145,6 +145,13 @@ fn stored_presence(
         {
             presence = Presence::PastRetention;
         }
+        (Presence::Unknown, None)
+            if matches!(way.origin, Origin::Upstream { .. })
+                && !way.is_copy()
+                && writer.is_past_cutoff_of_streams(event, &way.topics) =>
+        {
+            presence = Presence::PastRetention;
+        }
         _ => {}
     }
     // No cutoff keeps away what deletes or replaces a stored event.

@@ -179,7 +179,8 @@ fn hold_for_review(deciding: PendingDecision, reason: String, effects: Effects, 
         };
     }
     let (origin, received_at) = (way.origin.log_name(), way.received_at);
-    let waiting = (!waiting.jobs.is_empty()).then_some(Waiting { account, ..waiting });
+    let source = Waiting::source_of(&event, &way.origin);
+    let waiting = (!waiting.jobs.is_empty()).then_some(Waiting { account, source, ..waiting });
     let review = PendingReview {
         event: Event::clone(&event),
         reason,

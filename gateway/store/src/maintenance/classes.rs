@@ -31,6 +31,21 @@ const USER_TTL_S: u64 = 365 * 86_400;
 /// The name in `state` of the hash of the authors whose events were last promoted.
 const PROMOTED: &str = "promoted";
 
+/// What decides about the accounts of authors. The lists are sorted.
+pub(super) struct Standings {
+    follows: Arc<Follows>,
+    owners: Vec<PublicKey>,
+    admitted: Vec<PublicKey>,
+}
+
+impl Standings {
+    /// Whether an author is known, an owner, and admitted.
+    fn of(&self, key: &PublicKey) -> [bool; 3] {
+        [&self.follows.known, &self.owners, &self.admitted]
+            .map(|keys| keys.binary_search(key).is_ok())
+    }
+}
+
 /// The keys in an author's newest follow list that is not private and in newer private ones, each with whether
 /// it is only in private ones.
 fn followed(
@@ -153,7 +168,10 @@ impl Maintenance {
         let authors = self.memory.budgets.authors();
         let (owners, users) = (sorted(self.owners().iter().copied()), authors.users());
         let (keys, named) = (sorted(users.keys().copied()), authors.named());
-        let follows = Arc::new(compute(&self.database, owners.clone(), keys, named, true)?);
+        let admitted = sorted(authors.listed().iter().chain(&named).copied());
+        let mut follows = compute(&self.database, owners.clone(), keys, named, true)?;
+        follows.known = sorted(follows.known.iter().chain(&admitted).copied());
+        let follows = Arc::new(follows);
         let previous = authors.set_follows(follows.clone());
         // The writer reports new follow lists only for the sources that it knows. It may have missed one of a
         // new source during the computation, so compute again.
@@ -161,17 +179,15 @@ impl Maintenance {
             authors.mark_outdated();
         }
         let mut hasher = DefaultHasher::new();
-        (&owners, &follows.known, BTreeMap::from_iter(&users)).hash(&mut hasher);
+        (&owners, &admitted, &follows.known, BTreeMap::from_iter(&users)).hash(&mut hasher);
+        let standings = Standings { follows: follows.clone(), owners, admitted };
         let hash = hasher.finish().cast_signed();
         let before = self.promoted.take();
         if self.state(PROMOTED)? != Some(hash) {
             // Waits for events that were charged by the old classes, so that `promote` finds them.
             self.writes.send_and_wait(WriteCommand::flush)?;
             let is_new = |key: &&PublicKey| {
-                before.as_ref().is_none_or(|(known, was_owner)| {
-                    known.known.binary_search(key).is_err()
-                        || owners.contains(key) != was_owner.contains(key)
-                })
+                before.as_ref().is_none_or(|before| before.of(key) != standings.of(key))
             };
             self.retry_authors(follows.known.iter().filter(is_new))?;
             self.promote(follows.known.iter().filter(is_new))?;
@@ -191,7 +207,7 @@ impl Maintenance {
         if before.is_none() {
             self.promote_since_start()?;
         }
-        self.promoted = Some((follows, owners));
+        self.promoted = Some(standings);
         Ok(())
     }
 
@@ -215,12 +231,11 @@ impl Maintenance {
         let mut moves = Vec::new();
         for key in keys.take_while(|_| !self.is_stopped()) {
             let Some(author) = memory::author_number(&self.database, key)? else { continue };
-            let class = self.memory.budgets.class_of(key);
             for found in
                 select.query_map([author], |row| Ok((accounts::read(row)?, row.get(4)?)))?
             {
                 let (account, row): (Account, i64) = found?;
-                let promoted = account.clone().for_class(class);
+                let promoted = self.memory.budgets.account_for(key, account.clone());
                 moves
                     .extend((promoted.as_ref() != Some(&account)).then_some((row, promoted, None)));
             }
@@ -261,7 +276,7 @@ impl Maintenance {
                 let (row, origin, json): (i64, String, String) = found.try_into()?;
                 let (event, origin) = (remove::parse(&json)?, Origin::of_log_name(&origin));
                 let account = Account { pool, topic: origin.topic().cloned(), peer: None, key: 0 };
-                let account = account.for_class(budgets.class_of(&event.pubkey));
+                let account = budgets.account_for(&event.pubkey, account);
                 let cost = u32::try_from(budget::cost(&event)).ok();
                 moves.extend(account.map(|account| (row, Some(account), cost)));
                 next = row - 1;

@@ -10,13 +10,14 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_pipeline::{StoreError, budget::Class};
+use nostr_gateway_pipeline::{StoreError, budget::Class, moderation::RuleList};
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::Connection;
 use serde::Serialize;
 
 use super::{
     CHUNK,
+    hidden_first::HiddenPass,
     rule::Rule,
     selection::{self, Evictor},
     size::{self, SizeLimit},
@@ -39,6 +40,8 @@ pub struct RetentionSettings<'a> {
     pub storage: &'a StorageConfig,
     /// `relay.owners`. Those that were added by command are in the database.
     pub owners: &'a [PublicKey],
+    /// `access.pubkeys` and the moderators. The allowed keys are in the database.
+    pub admitted: &'a [PublicKey],
 }
 
 /// Number, size and age of some events.
@@ -91,7 +94,7 @@ pub fn forecast_retention(
     let snapshot = connection.unchecked_transaction()?;
     check_format(&snapshot)?;
     let rules: Vec<Rule> = settings.rules.iter().cloned().map(Rule::new).collect();
-    let run = DryRun::new(&snapshot, &rules, settings.owners, now)?;
+    let run = DryRun::new(&snapshot, &rules, settings, now)?;
     let stored = totals::total(&snapshot, WHOLE_STORE, |_| true)?;
 
     selection::expire(&run, DRY_RUN_CHUNK)?;
@@ -127,6 +130,7 @@ fn check_format(connection: &Connection) -> Result<(), StoreError> {
 struct DryRun<'a> {
     database: &'a Connection,
     owners: Arc<BTreeSet<PublicKey>>,
+    admitted: BTreeSet<PublicKey>,
     now: u64,
     /// The ids of the topics that have rules.
     topics: BTreeSet<i64>,
@@ -147,19 +151,33 @@ impl<'a> DryRun<'a> {
     fn new(
         database: &'a Connection,
         rules: &[Rule],
-        configured_owners: &[PublicKey],
+        settings: &RetentionSettings<'_>,
         now: u64,
     ) -> rusqlite::Result<Self> {
         let mut owners: BTreeSet<_> = database
             .prepare("SELECT pubkey FROM owners WHERE added")?
             .query_map([], |row| row.get(0).map(PublicKey))?
             .collect::<Result<_, _>>()?;
-        owners.extend(configured_owners);
+        owners.extend(settings.owners);
+        let keys_in = |list: RuleList| -> rusqlite::Result<BTreeSet<PublicKey>> {
+            let mut select = database.prepare("SELECT item FROM moderation WHERE list = ?1")?;
+            let items = select.query_map([list.name()], |row| row.get::<_, String>(0))?;
+            items.filter_map(|item| item.map(|item| PublicKey::parse(&item)).transpose()).collect()
+        };
+        let mut admitted = keys_in(RuleList::AllowedPubkeys)?;
+        admitted.extend(settings.admitted);
         let mut topics = BTreeSet::from([WHOLE_STORE]);
         for rule in rules {
             topics.extend(rule.topic(database)?);
         }
-        Ok(Self { database, owners: owners.into(), now, topics, marked: RefCell::default() })
+        Ok(Self {
+            database,
+            owners: owners.into(),
+            admitted,
+            now,
+            topics,
+            marked: RefCell::default(),
+        })
     }
 
     /// Returns what was marked since the last call.
@@ -192,11 +210,13 @@ impl<'a> DryRun<'a> {
             Total { bytes: left.saturating_sub(fitting), ..Total::ALL }
         };
         // The real removal takes the events of peers by arrival; their amount is about the same.
-        for class in [Class::Stranger, Class::Known] {
+        for class in [Class::Stranger, Class::Known, Class::Streamed] {
+            HiddenPass::new(class).remove(self, ordinary, over())?;
             for rule in [ordinary, exempt] {
                 selection::remove_oldest(self, rule, class, u64::MAX, over())?;
             }
         }
+        HiddenPass::new(Class::Kept).remove(self, ordinary, over())?;
         for rule in [ordinary, &size::messages_rule(), exempt] {
             let removed =
                 selection::remove_oldest(self, rule, Class::Kept, u64::MAX, over())?.events;
@@ -220,6 +240,10 @@ impl Evictor for DryRun<'_> {
 
     fn owners(&self) -> Arc<BTreeSet<PublicKey>> {
         self.owners.clone()
+    }
+
+    fn is_admitted(&self, author: &PublicKey) -> bool {
+        self.admitted.contains(author)
     }
 
     fn now(&self) -> u64 {

@@ -6,6 +6,8 @@ mod classes;
 mod cleanup;
 pub(super) mod dry_run;
 mod eviction;
+mod excess_messages;
+mod hidden_first;
 mod retention;
 mod retention_filter;
 mod retries;
@@ -13,6 +15,7 @@ mod rule;
 mod selection;
 mod size;
 mod spared;
+mod stored_class;
 #[cfg(test)]
 mod tests;
 mod vacuum;
@@ -29,7 +32,7 @@ use std::{
 use crossbeam_channel::{Receiver, Sender, bounded, never, select_biased};
 use nostr_gateway_pipeline::{
     StoreError,
-    budget::{Follows, Pool},
+    budget::Pool,
     metrics::{CauseLabels, Metrics},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
@@ -94,8 +97,8 @@ pub(super) struct Maintenance {
     horizons: retention_filter::Horizons,
     /// The budgets that have evicted events, by pool, topic with a budget of its own, and limit.
     over_budget: RefCell<BTreeSet<(Pool, Option<TopicName>, u64)>>,
-    /// The known authors and the owners whose events were last promoted.
-    promoted: Option<(Arc<Follows>, Vec<PublicKey>)>,
+    /// The authors whose events were last promoted.
+    promoted: Option<classes::Standings>,
     retry_quota: retries::RetryQuota,
     head_at_start: i64,
     /// Has a message when the known authors may have changed.
@@ -330,6 +333,10 @@ impl Evictor for Maintenance {
 
     fn owners(&self) -> Arc<BTreeSet<PublicKey>> {
         self.memory.owners().all()
+    }
+
+    fn is_admitted(&self, author: &PublicKey) -> bool {
+        self.memory.budgets.authors().is_admitted(author)
     }
 
     fn now(&self) -> u64 {

@@ -39,13 +39,19 @@ pub(super) struct RetentionCutoff {
     pub spares_messages: bool,
     /// Events before this time were removed to enforce a limit on number or size.
     pub removed_before: AtomicU64,
-    /// The same for strangers and for known authors, whose events are removed before all others.
-    pub lower_classes: [AtomicU64; 2],
+    /// The same for strangers, known authors and streams, whose events are removed before all others.
+    pub lower_classes: [AtomicU64; 3],
 }
 
 impl RetentionCutoff {
     pub fn of(&self, class: Class) -> &AtomicU64 {
         self.lower_classes.get(class as usize).unwrap_or(&self.removed_before)
+    }
+
+    /// The cutoff that new events of a lower class must meet. What streams have lost, peers must not bring back.
+    fn applying_to(&self, class: Class) -> u64 {
+        let own = self.of(class).load(Ordering::Acquire);
+        own.max(self.of(Class::Streamed).load(Ordering::Acquire))
     }
 
     /// Lowers the cutoffs to what can be set at this Unix time. Later ones are from a clock that was ahead.
@@ -87,12 +93,17 @@ impl RetentionFilter {
 
     /// The Unix time since when the ordinary events of strangers in the topic are kept.
     pub fn strangers_since(&self, topic: &TopicName) -> u64 {
+        let horizon = self.horizons.read().get(topic).copied().unwrap_or(0);
+        self.since(Class::Stranger, topic).max(horizon)
+    }
+
+    /// The Unix time since when limits of number and size keep the ordinary events of a lower class in the topic.
+    pub fn since(&self, class: Class, topic: &TopicName) -> u64 {
         let entries = self.entries.load();
         let rules = entries.iter().filter(|entry| {
             entry.rule.kinds.is_empty() && entry.rule.concerns(std::slice::from_ref(topic))
         });
-        let cutoffs = rules.map(|entry| entry.of(Class::Stranger).load(Ordering::Acquire));
-        cutoffs.chain(self.horizons.read().get(topic).copied()).max().unwrap_or(0)
+        rules.map(|entry| entry.applying_to(class)).max().unwrap_or(0)
     }
 
     /// Whether an event is older than those that were evicted from its pool in these topics.
@@ -100,13 +111,17 @@ impl RetentionFilter {
         let is_past_horizon = |topic| self.horizons.read().get(topic) > Some(&event.created_at);
         // The horizon spares lasting kinds: an old deletion request may name an event that is still stored.
         pool == Pool::Strangers && !is_lasting(event.kind) && topics.iter().any(is_past_horizon)
-            || pool.class() < Class::Kept
-                && self.closed.load(Ordering::Acquire)
-                && self.entries.load().iter().any(|entry| {
-                    event.created_at < entry.of(pool.class()).load(Ordering::Acquire)
-                        && entry.rule.covers(event.kind)
-                        && entry.rule.concerns(topics)
-                })
+            || pool.class() < Class::Kept && self.is_past_cutoff_of(pool.class(), event, topics)
+    }
+
+    /// Whether an event is older than those of a lower class that a limit has removed.
+    pub fn is_past_cutoff_of(&self, class: Class, event: &Event, topics: &[TopicName]) -> bool {
+        self.closed.load(Ordering::Acquire)
+            && self.entries.load().iter().any(|entry| {
+                event.created_at < entry.applying_to(class)
+                    && entry.rule.covers(event.kind)
+                    && entry.rule.concerns(topics)
+            })
     }
 
     /// Whether retention would remove an event in these topics. `now` returns the Unix time.

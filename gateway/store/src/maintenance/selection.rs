@@ -11,15 +11,15 @@ use nostr_gateway_protocol::PublicKey;
 use rusqlite::{Connection, OptionalExtension};
 
 use super::{
+    excess_messages,
+    hidden_first::HiddenPass,
     rule::{Rule, leaves_room},
     spared::SparedEvents,
+    stored_class::{self, CLASSES},
 };
-use crate::{
-    accounts,
-    totals::{self, Total},
-};
+use crate::totals::{self, Total};
 
-/// The cutoffs of strangers and known authors stay this far behind the present. Otherwise a flood that is dated
+/// The cutoffs of the lower classes stay this far behind the present. Otherwise a flood that is dated
 /// ahead would keep out new events, which take some time to arrive.
 pub(super) const CUTOFF_MARGIN_S: u64 = 3_600;
 
@@ -35,6 +35,9 @@ pub(super) trait Evictor {
     fn database(&self) -> &Connection;
 
     fn owners(&self) -> Arc<BTreeSet<PublicKey>>;
+
+    /// Whether the operator has let this author in.
+    fn is_admitted(&self, author: &PublicKey) -> bool;
 
     /// The Unix time.
     fn now(&self) -> u64;
@@ -111,17 +114,22 @@ pub(super) fn apply(evictor: &impl Evictor, rule: &Rule) -> Result<AppliedRule, 
     Ok(AppliedRule { removed, has_room })
 }
 
-/// Removes events that a rule covers until their number or size reaches `left`: lowest class first, and
-/// oldest first within a class.
+/// Removes events that a rule covers until their number or size reaches `left`: lowest class first. Within
+/// a class, hidden events go first, and then the oldest.
 fn remove_by_class(
     evictor: &impl Evictor,
     rule: &Rule,
     mut left: Total,
 ) -> Result<u64, StoreError> {
-    let mut events = 0;
-    for class in [Class::Stranger, Class::Known, Class::Kept] {
-        let removed = remove_oldest(evictor, rule, class, u64::MAX, left)?;
-        (events, left) = (events + removed.events, left.minus(removed));
+    let messages = excess_messages::remove(evictor, rule, left)?;
+    left = left.minus(messages);
+    let mut events = messages.events;
+    for class in CLASSES {
+        let hidden = HiddenPass::new(class).remove(evictor, rule, left)?;
+        left = left.minus(hidden);
+        let oldest = remove_oldest(evictor, rule, class, u64::MAX, left)?;
+        left = left.minus(oldest);
+        events += hidden.events + oldest.events;
     }
     Ok(events)
 }
@@ -138,11 +146,7 @@ pub(super) fn remove_oldest(
     let (database, cutoff) = (evictor.database(), rule.entry.of(class));
     let is_lower = class < Class::Kept;
     let mut removed = Total::default();
-    if max.events == 0
-        || max.bytes == 0
-        || is_lower
-            && accounts::all(database)?.iter().all(|used| used.account.pool.class() != class)
-    {
+    if max.events == 0 || max.bytes == 0 || !stored_class::may_exist(database, class)? {
         return Ok(removed);
     }
     let (mut owners, mut spared_events) = (evictor.owners(), spared(evictor, rule)?);
@@ -156,10 +160,7 @@ pub(super) fn remove_oldest(
             (owners, spared_events) = (evictor.owners(), spared(evictor, rule)?);
         }
         let left = usize::try_from(max.events - removed.events).unwrap_or(usize::MAX);
-        let is_higher = |row| {
-            let account = accounts::of_row(database, row).ok().flatten();
-            account.is_none_or(|account| account.pool.class() > class)
-        };
+        let is_higher = |row| stored_class::of_row(evictor, row).unwrap_or(Class::Kept) > class;
         let skips = |row| {
             spared_events.contains(row) || evictor.is_evicted(row) || is_lower && is_higher(row)
         };
@@ -197,7 +198,7 @@ pub(super) fn remove_oldest(
     Ok(removed)
 }
 
-fn spared(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<SparedEvents> {
+pub(super) fn spared(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<SparedEvents> {
     let database = evictor.database();
     let Some(topic) = rule.topic(database)? else { return Ok(SparedEvents::default()) };
     let is_evicted = |row| evictor.is_evicted(row);

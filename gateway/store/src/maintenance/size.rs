@@ -1,8 +1,8 @@
 //! Enforces `storage.max_bytes`, the maximum size of the whole database.
 //!
 //! Removes data in this order: ids of discarded events that are refused anyway, strangers' events, those of
-//! known authors, kept ordinary events, messages of owners, then kept profiles, lists and requests ([`EXEMPT`])
-//! together with tombstones.
+//! known authors, those of streams, kept ordinary events, messages of owners, then kept profiles, lists and requests
+//! ([`EXEMPT`]) together with tombstones. Within a class, hidden events go first.
 //! From then on, events of that class that are older than the newest removed one are refused.
 //! So a tombstone can be deleted when all events that it could apply to are older than this cutoff. The
 //! cutoffs are saved in the table `state`, because they must survive a restart.
@@ -20,8 +20,10 @@ use rusqlite::{Connection, OptionalExtension, params};
 use super::{
     CHUNK, Maintenance,
     eviction::evict_by_arrival,
+    hidden_first::HiddenPass,
     rule::{Rule, leaves_room},
     selection::{Evictor, remove_oldest},
+    stored_class::CLASSES,
     vacuum,
 };
 use crate::{
@@ -41,13 +43,23 @@ pub(super) struct SizeLimit {
     exempt: Rule,
     /// Tombstones older than this were deleted, so older events are refused until the limit is raised.
     tombstones_since: u64,
-    /// Strangers' events were evicted by arrival.
+    /// Events were evicted without a cutoff: hidden ones, or strangers' by arrival.
     has_evicted: bool,
+}
+
+/// The cutoffs that survive a restart.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Cutoffs {
+    ordinary: u64,
+    exempt: u64,
+    tombstones: u64,
+    streams: u64,
 }
 
 /// Names in the table `state`.
 const ORDINARY: &str = "size_cutoff";
 const EXEMPT_KINDS: &str = "size_cutoff_exempt";
+const STREAMS: &str = "size_cutoff_streams";
 const TOMBSTONES: &str = "size_cutoff_tombstones";
 /// The limit that has caused the cutoffs. Version 0.1.0 did not save it.
 const LIMIT: &str = "size_limit";
@@ -74,9 +86,11 @@ impl SizeLimit {
             rule.entry.removed_before.store(read(name)?, Ordering::Release);
             Ok(rule)
         };
+        let ordinary = rule(Vec::new(), ORDINARY)?;
+        ordinary.entry.of(Class::Streamed).store(read(STREAMS)?, Ordering::Release);
         Ok(Self {
             max_bytes,
-            ordinary: rule(Vec::new(), ORDINARY)?,
+            ordinary,
             exempt: rule(EXEMPT.to_vec(), EXEMPT_KINDS)?,
             tombstones_since: read(TOMBSTONES)?,
             has_evicted: false,
@@ -98,6 +112,15 @@ impl SizeLimit {
         self.tombstones_since = self.tombstones_since.min(now);
     }
 
+    fn cutoffs(&self) -> Cutoffs {
+        Cutoffs {
+            ordinary: Self::cutoff(&self.ordinary),
+            exempt: Self::cutoff(&self.exempt),
+            tombstones: self.tombstones_since,
+            streams: self.ordinary.entry.of(Class::Streamed).load(Ordering::Acquire),
+        }
+    }
+
     fn cutoff(rule: &Rule) -> u64 {
         rule.entry.removed_before.load(Ordering::Acquire)
     }
@@ -113,14 +136,8 @@ impl Maintenance {
     }
 
     fn apply_size(&self, limit: &mut SizeLimit) -> Result<(), StoreError> {
-        let cutoffs = |limit: &SizeLimit| {
-            (
-                SizeLimit::cutoff(&limit.ordinary),
-                SizeLimit::cutoff(&limit.exempt),
-                limit.tombstones_since,
-            )
-        };
-        let before = cutoffs(limit);
+        let before = limit.cutoffs();
+        let mut hidden = CLASSES.map(HiddenPass::new);
         let (mut removed, mut has_room) = (0, false);
         // The search index shrinks later and keeps its file size, so assume that it shrinks in proportion.
         let search_before = search_bytes(&self.data_dir);
@@ -134,7 +151,7 @@ impl Maintenance {
             if used <= limit.max_bytes {
                 break;
             }
-            let step = self.evict_step(limit, used - limit.max_bytes)?;
+            let step = self.evict_step(limit, &mut hidden, used - limit.max_bytes)?;
             removed += step;
             if step == 0 {
                 tracing::warn!(
@@ -150,15 +167,15 @@ impl Maintenance {
                 | limit.exempt.entry.lift_lower()
                 | std::mem::take(&mut limit.has_evicted));
         if has_lower_cutoffs
-            || has_room && (before.0, before.1) != (limit.tombstones_since, limit.tombstones_since)
+            || has_room && [before.ordinary, before.exempt] != [limit.tombstones_since; 2]
         {
             for rule in limit.rules() {
                 rule.entry.removed_before.store(limit.tombstones_since, Ordering::Release);
             }
             self.readmit(None, "size")?;
         }
-        if cutoffs(limit) != before {
-            self.save_cutoffs(limit.max_bytes, cutoffs(limit))?;
+        if limit.cutoffs() != before {
+            self.save_cutoffs(limit)?;
         }
         if removed > 0 {
             tracing::info!(rows = removed, cause = "size", "removed by retention");
@@ -167,22 +184,35 @@ impl Maintenance {
     }
 
     /// Runs one step, for a database that is `over` bytes too large. Returns the number of removed rows.
-    fn evict_step(&self, limit: &mut SizeLimit, over: u64) -> Result<u64, StoreError> {
+    fn evict_step(
+        &self,
+        limit: &mut SizeLimit,
+        hidden: &mut [HiddenPass; 4],
+        over: u64,
+    ) -> Result<u64, StoreError> {
         let chunk = Total { events: CHUNK as u64, ..Total::ALL };
         let max_bytes = limit.max_bytes;
+        // Also limits the bytes, because a whole chunk of large events would free far too much. With its
+        // indexes, an event takes about twice the size of its JSON.
+        let small_step = Total { bytes: (over / 2).max(max_bytes / 100), ..chunk };
         let remove = |rule: &Rule, class| {
-            // Also limits the bytes, because a whole chunk of large events would free far too much. With its
-            // indexes, an event takes about twice the size of its JSON.
-            let bytes =
-                if class < Class::Kept { (over / 2).max(max_bytes / 100) } else { chunk.bytes };
-            remove_oldest(self, rule, class, u64::MAX, Total { bytes, ..chunk })
-                .map(|total| total.events)
+            let step = if class < Class::Kept { small_step } else { chunk };
+            remove_oldest(self, rule, class, u64::MAX, step).map(|total| total.events)
+        };
+        let mut remove_hidden = |limit: &mut SizeLimit, class: Class| {
+            let events = hidden[class as usize].remove(self, &limit.ordinary, small_step)?.events;
+            limit.has_evicted |= events > 0;
+            Ok::<_, StoreError>(events)
         };
         // Ids of events that are refused anyway.
         let ordinary = SizeLimit::cutoff(&limit.ordinary);
         let discarded = discarded::drop_older(&self.database, &self.writes, ordinary)?;
         if discarded > 0 {
             return Ok(discarded);
+        }
+        let events = remove_hidden(limit, Class::Stranger)?;
+        if events > 0 {
+            return Ok(events);
         }
         let evict = |pool, above: u64| {
             let mut accounts = accounts::all(&self.database)?;
@@ -204,13 +234,21 @@ impl Maintenance {
         if discarded > 0 {
             return Ok(discarded);
         }
-        for class in [Class::Stranger, Class::Known] {
+        for class in [Class::Stranger, Class::Known, Class::Streamed] {
+            let events = remove_hidden(limit, class)?;
+            if events > 0 {
+                return Ok(events);
+            }
             for rule in [&limit.ordinary, &limit.exempt] {
                 let events = remove(rule, class)?;
                 if events > 0 {
                     return Ok(events);
                 }
             }
+        }
+        let events = remove_hidden(limit, Class::Kept)?;
+        if events > 0 {
+            return Ok(events);
         }
         let events = remove(&limit.ordinary, Class::Kept)?;
         if events > 0 {
@@ -230,18 +268,13 @@ impl Maintenance {
         limit.ordinary.entry.removed_before.fetch_max(exempt, Ordering::AcqRel);
         limit.tombstones_since = limit.tombstones_since.max(exempt);
         // Save the cutoff first: after a crash, events whose tombstones were deleted are still refused.
-        self.save_cutoffs(
-            max_bytes,
-            (SizeLimit::cutoff(&limit.ordinary), exempt, limit.tombstones_since),
-        )?;
+        self.save_cutoffs(limit)?;
         Ok(events + tombstones::drop_older(&self.writes, limit.tombstones_since)?)
     }
 
-    fn save_cutoffs(
-        &self,
-        max_bytes: u64,
-        (ordinary, exempt, tombstones): (u64, u64, u64),
-    ) -> Result<(), StoreError> {
+    fn save_cutoffs(&self, limit: &SizeLimit) -> Result<(), StoreError> {
+        let Cutoffs { ordinary, exempt, tombstones, streams } = limit.cutoffs();
+        let max_bytes = limit.max_bytes;
         let save = move |connection: &Connection, _: &ChangeTracker| {
             let mut insert = connection
                 .prepare_cached("INSERT OR REPLACE INTO state (name, value) VALUES (?1, ?2)")?;
@@ -249,6 +282,7 @@ impl Maintenance {
                 (ORDINARY, ordinary),
                 (EXEMPT_KINDS, exempt),
                 (TOMBSTONES, tombstones),
+                (STREAMS, streams),
                 (LIMIT, max_bytes),
             ] {
                 insert.execute(params![name, value.cast_signed()])?;

@@ -30,17 +30,24 @@ pub struct DeferredEvent {
 /// Records the event if its sharing is deferred, in the transaction that stores it. A copy that will be shared
 /// replaces one that will not, and no copy ends the wait for a target.
 pub(crate) fn defer(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
-    if let Some(DeferredSharing { client, then, topics, awaits }) = &write.deferred {
+    if let Some(DeferredSharing { client, then, topics, awaits, is_trusted }) = &write.deferred {
         let topics = serde_json::json!(topics).to_string();
         let audience = audience::encode(*then, false);
         let mut insert = connection.prepare_cached(
             "INSERT INTO held_events \
-             VALUES (?1, ?2, ?3, CAST(unixepoch('subsec') * 1000 AS INTEGER), ?4, ?5) \
+             VALUES (?1, ?2, ?3, CAST(unixepoch('subsec') * 1000 AS INTEGER), ?4, ?5, ?6) \
              ON CONFLICT DO UPDATE SET client = iif(audience = 0, client, ?2), \
              topics = iif(audience = 0, topics, ?3), audience = iif(audience = 0, 0, ?4), \
              awaits = iif(awaits = 'target', awaits, coalesce(?5, awaits))",
         )?;
-        insert.execute((write.event.id.0, client, topics, audience, awaits.map(name)))?;
+        insert.execute((
+            write.event.id.0,
+            client,
+            topics,
+            audience,
+            awaits.map(name),
+            is_trusted,
+        ))?;
     }
     Ok(())
 }
@@ -73,6 +80,7 @@ fn deferred_event(row: &Row<'_>) -> rusqlite::Result<DeferredEvent> {
             then: audience::decode(row.get("audience")?, 1),
             topics: serde_json::from_str(row.get_ref("topics")?.as_str()?).unwrap_or_default(),
             awaits: awaited(row)?,
+            is_trusted: row.get("is_trusted")?,
         },
         age: Duration::from_millis(since_ms.abs_diff(row.get("now_ms")?)),
         since: since_ms.cast_unsigned() / 1_000,

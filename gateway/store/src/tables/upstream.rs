@@ -6,15 +6,17 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Span, StoreError,
     moderation::RuleList,
+    origin::relay_name,
     upstream_store::{
         DroppedEvent, LiftedBan, MAX_CURSORS, MAX_DROPPED, MAX_REASON, MAX_SPANS, PublishCursor,
         QueryPartId, Receipt, SavedLimit, StreamRelay, UpstreamStore,
     },
 };
-use nostr_gateway_protocol::{EventId, PublicKey};
+use nostr_gateway_protocol::{Event, EventId, PublicKey};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{SmallTables, number, read_failed};
+use crate::stream_retries;
 
 /// The tables `upstream_*` of `gateway.db`.
 pub struct UpstreamTables(pub(super) SmallTables);
@@ -184,6 +186,38 @@ impl UpstreamTables {
         Ok(bans.collect())
     }
 
+    async fn read_waiting_events(&self, of: StreamRelay) -> Result<Vec<Event>, StoreError> {
+        let query = sqlx::query_scalar(
+            "SELECT json FROM review_queue WHERE origin = ?1 AND waiting IS NOT NULL",
+        )
+        .bind(relay_name(&of.stream, &of.url));
+        let texts: Vec<String> = query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
+        Ok(texts.iter().filter_map(|json| Event::parse(json).ok()).collect())
+    }
+
+    async fn read_waiting_ids(&self, of: StreamRelay) -> Result<Vec<EventId>, StoreError> {
+        let query = sqlx::query_scalar(
+            "SELECT id FROM review_queue WHERE origin = ?1 AND waiting IS NOT NULL",
+        )
+        .bind(relay_name(&of.stream, &of.url));
+        Ok(event_ids(query.fetch_all(&self.0.readers).await.map_err(read_failed)?))
+    }
+
+    async fn read_due_retries(
+        &self,
+        of: StreamRelay,
+        before: u64,
+        max: usize,
+    ) -> Result<Vec<EventId>, StoreError> {
+        let query = sqlx::query_scalar(
+            "SELECT id FROM upstream_retries WHERE origin = ?1 AND due_at < ?2 ORDER BY due_at LIMIT ?3",
+        )
+        .bind(relay_name(&of.stream, &of.url))
+        .bind(number(before))
+        .bind(number(max));
+        Ok(event_ids(query.fetch_all(&self.0.readers).await.map_err(read_failed)?))
+    }
+
     async fn read_paused(&self) -> Result<Vec<(String, u64)>, StoreError> {
         let query = sqlx::query_as("SELECT stream, since FROM upstream_paused ORDER BY stream");
         let rows: Vec<(String, i64)> =
@@ -204,7 +238,41 @@ impl UpstreamTables {
     }
 }
 
+fn event_ids(blobs: Vec<Vec<u8>>) -> Vec<EventId> {
+    blobs.into_iter().filter_map(|blob| blob.try_into().ok().map(EventId)).collect()
+}
+
 impl UpstreamStore for UpstreamTables {
+    fn waiting_events(&self, of: StreamRelay) -> BoxFuture<'_, Result<Vec<Event>, StoreError>> {
+        Box::pin(self.read_waiting_events(of))
+    }
+
+    fn waiting_ids(&self, of: StreamRelay) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
+        Box::pin(self.read_waiting_ids(of))
+    }
+
+    fn due_retries(
+        &self,
+        of: StreamRelay,
+        before: u64,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
+        Box::pin(self.read_due_retries(of, before, max))
+    }
+
+    fn end_retries(
+        &self,
+        of: StreamRelay,
+        ids: Vec<EventId>,
+        before: u64,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        let origin = relay_name(&of.stream, &of.url);
+        let saved = self
+            .0
+            .change(move |connection, _| stream_retries::end(connection, &origin, &ids, before));
+        Box::pin(async { saved.await.map(drop) })
+    }
+
     fn covered_spans(
         &self,
         of: StreamRelay,

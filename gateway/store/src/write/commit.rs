@@ -245,8 +245,8 @@ impl Writer<'_> {
             discarded::forget_replaced(connection, &self.changed, event)?;
         }
         // The author may have been followed since the pipeline looked.
-        let class = || self.memory.budgets.class_of(&event.pubkey);
-        let account = account.and_then(|account| account.for_class(class()));
+        let account =
+            account.and_then(|account| self.memory.budgets.account_for(&event.pubkey, account));
         let evicted_with = account.as_ref().map(|_| row);
         // Applied before the request itself has a row.
         match event.kind {

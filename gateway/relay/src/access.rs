@@ -22,6 +22,8 @@ pub struct Access {
     write: AccessRule,
     pubkeys: BTreeSet<PublicKey>,
     open_drafts: bool,
+    private_drafts: bool,
+    open_to_replies: bool,
     moderation: Arc<Moderation>,
 }
 
@@ -32,6 +34,8 @@ impl Access {
             read: config.read,
             write: config.write,
             open_drafts: config.open_drafts,
+            private_drafts: config.private_drafts,
+            open_to_replies: config.open_to_replies,
             pubkeys,
             moderation,
         }
@@ -52,16 +56,30 @@ impl Access {
             let text = format!("authentication is required to {verb}");
             return Some(Reason::new(Prefix::AuthRequired, text));
         }
-        let rules = self.moderation.rules();
-        let will_do = |key: &PublicKey| {
-            let listed = || self.pubkeys.contains(key) || rules.allowed_pubkeys.contains_key(key);
-            !rules.banned_pubkeys.contains_key(key)
-                && (rule == AccessRule::Authenticated || listed())
-        };
-        if viewer.keys().iter().any(will_do) {
+        if viewer.keys().iter().any(|key| self.permits(key, action)) {
             return None;
         }
         Some(Reason::restricted(format!("none of your keys is allowed to {verb}")))
+    }
+
+    /// Whether a client may do it after authenticating with this key.
+    pub fn permits(&self, key: &PublicKey, action: Action) -> bool {
+        match self.rule(action) {
+            AccessRule::Unstated | AccessRule::Open => true,
+            AccessRule::Authenticated => !self.moderation.rules().banned_pubkeys.contains_key(key),
+            AccessRule::List => self.is_listed(key),
+        }
+    }
+
+    pub(super) fn is_listed(&self, key: &PublicKey) -> bool {
+        let rules = self.moderation.rules();
+        (self.pubkeys.contains(key) || rules.allowed_pubkeys.contains_key(key))
+            && !rules.banned_pubkeys.contains_key(key)
+    }
+
+    /// Whether outsiders may write to owners and listed keys.
+    pub(super) fn is_open_to_replies(&self) -> bool {
+        self.open_to_replies && self.write == AccessRule::List
     }
 
     /// Like [`Self::refusal`], for an event to be published. Requests to vanish (NIP-62) are always
@@ -80,9 +98,13 @@ impl Access {
         ![self.read, self.write].contains(&AccessRule::Unstated)
     }
 
-    /// Whether anyone may read, but not drafts. Anyone can make a key to authenticate with.
+    /// Whether clients on other machines read only their own drafts. Anyone can make a key to authenticate with.
     pub(super) fn has_visitors(&self) -> bool {
-        matches!(self.read, AccessRule::Open | AccessRule::Authenticated) && !self.open_drafts
+        match self.read {
+            AccessRule::Open | AccessRule::Authenticated => !self.open_drafts,
+            AccessRule::List => self.private_drafts,
+            AccessRule::Unstated => false,
+        }
     }
 
     /// Whether to send an AUTH challenge as soon as a client connects.
@@ -92,7 +114,7 @@ impl Access {
 
     /// NIP-11 `auth_required`: both reading and writing need authentication.
     pub(super) fn nothing_is_open(&self) -> bool {
-        !is_open(self.read) && !is_open(self.write)
+        !is_open(self.read) && !is_open(self.write) && !self.is_open_to_replies()
     }
 
     /// NIP-11 `restricted_writes`, as far as it depends on the client's key.
@@ -132,10 +154,10 @@ mod tests {
         let [a, b, c] = [1, 2, 3].map(|n| Author::new(n).pubkey());
         let moderation = Arc::new(Moderation::default());
         let config = AccessConfig {
-            open_drafts: false,
             read: AccessRule::Authenticated,
             write: AccessRule::List,
             pubkeys: vec![a],
+            ..AccessConfig::default()
         };
         let access = Access::new(&config, moderation.clone());
         let refusal = |keys: &[PublicKey], action| {

@@ -165,6 +165,12 @@ section! {
         /// Let programs on other machines read all drafts, wallets and app data, as with `read = "list"`.
         /// Otherwise only their authenticated author does. For a container that only you can reach.
         open_drafts: bool = false, Switch;
+        /// With `read = "list"`, programs on other machines read only their own drafts, wallets and app data,
+        /// after authenticating. Otherwise every listed key reads those of all.
+        private_drafts: bool = false, Switch;
+        /// With `write = "list"`, anyone may still send direct messages to owners and listed keys, and answer
+        /// their stored events. These count in the budgets `messages` and `clients`.
+        open_to_replies: bool = false, Switch;
     }
 }
 

@@ -148,12 +148,12 @@ impl Client {
     }
 
     /// What the client may read. `trusted` is the result of [`Self::is_trusted`].
-    /// `is_open` means that anyone may read.
-    pub fn identity(&self, trusted: bool, headers: &HeaderMap, is_open: bool) -> Identity {
+    /// With `has_visitors`, clients on other machines read only their own drafts.
+    pub fn identity(&self, trusted: bool, headers: &HeaderMap, has_visitors: bool) -> Identity {
         if trusted {
             return Role::Program.into();
         }
-        if !self.local && is_open {
+        if !self.local && has_visitors {
             // It can claim any origin, and the visitors of a tunnel share their address.
             let origin = headers.get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default());
             let is_shared =

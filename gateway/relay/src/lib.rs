@@ -38,6 +38,7 @@ mod metered_stream;
 mod moderator;
 mod nip11;
 mod open_files;
+mod outsiders;
 mod oversized;
 mod phone_port;
 mod rate_limits;

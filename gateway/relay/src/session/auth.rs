@@ -187,7 +187,7 @@ impl Session {
             let filters = filters.to_vec();
             async move {
                 let text = if viewer.is_visitor() {
-                    "these kinds are visible only to their author (access.open_drafts)"
+                    "these kinds are visible only to their author (access.open_drafts, access.private_drafts)"
                 } else {
                     "these kinds are visible only to their author, and to the site that wrote them"
                 };
@@ -227,7 +227,7 @@ impl Session {
     }
 
     /// Why this connection may not access the topic of its URL, or `None`.
-    fn refusal_of_topic(&self) -> Option<Reason> {
+    pub(super) fn refusal_of_topic(&self) -> Option<Reason> {
         let Scope::Topic(name) = &self.scope else { return None };
         let (viewer, is_private) = (self.viewer.load(), self.relay.private.contains(name));
         // The operator may have let its site in since it connected.

@@ -1,18 +1,57 @@
 //! Passes published events (EVENT) to the pipeline and answers with OK.
 
+use std::sync::Arc;
+
 use futures_util::FutureExt;
 use nostr_gateway_pipeline::{
-    Candidate, Origin, PublishResult, Scope, Target, owners::explained, refusals::Cause,
+    Candidate, ClientApp, Origin, Outcome, PublishResult, Scope, Target,
+    owners::explained,
+    refusals::{Cause, Grounds, Subject},
 };
 use nostr_gateway_protocol::{Event, EventId, Reason, client_message};
 
 use super::{CompletedTask, Session, SessionEnd};
+use crate::Relay;
 
 /// The pipeline's outcome for a published event, and the event's size.
 pub(super) struct Published {
     id: EventId,
     result: PublishResult,
     bytes: usize,
+}
+
+/// Where a client publishes.
+struct Submission {
+    relay: Arc<Relay>,
+    origin: Origin,
+    scope: Scope,
+    app: ClientApp,
+}
+
+impl Submission {
+    async fn run(self, event: Event) -> PublishResult {
+        let Self { relay, origin, scope, app } = self;
+        match scope {
+            Scope::All => relay.root.publish(event, origin, app).await,
+            Scope::Topic(name) => {
+                let candidate = Candidate { event, origin, target: Target::Topics(vec![name]) };
+                explained(relay.ingest.submit_explained(candidate).await)
+            }
+        }
+    }
+
+    /// `refusal` is that of the access rules.
+    async fn run_for_outsider(self, event: Event, refusal: Reason) -> PublishResult {
+        let (cause, reason) = match self.relay.takes_from_outsider(&event).await {
+            Ok(true) => return Self { origin: self.origin.by_outsider(), ..self }.run(event).await,
+            Ok(false) => (Cause::Access, refusal),
+            // The store logs why it fails.
+            Err(_) => (Cause::Error, Reason::error("the answered event could not be looked up")),
+        };
+        let grounds = Grounds::unverified(cause, reason.clone());
+        self.relay.ingest.refusals().record(Subject::of(&event, &self.origin), grounds);
+        (Outcome::Refused(cause, reason), None)
+    }
 }
 
 impl Session {
@@ -30,10 +69,13 @@ impl Session {
 
     /// Submits an event to the pipeline. Returns the reason if it is refused immediately.
     fn submit(&mut self, event: Event) -> Result<Option<Reason>, SessionEnd> {
-        if let Some(reason) = self.refusal_to_write(&event) {
+        let refusal = self.refusal_to_write(&event);
+        if let Some(reason) = &refusal
+            && !(self.relay.may_take_from_outsider(event.kind) && self.refusal_of_topic().is_none())
+        {
             let cause = if self.is_unjoined { Cause::Routing } else { Cause::Access };
-            self.record_refusal(&event, cause, &reason);
-            return Ok(Some(reason));
+            self.record_refusal(&event, cause, reason);
+            return Ok(refusal);
         }
         if let Some(Err(limited)) = self.message_rates().map(|rates| rates.event()) {
             self.record_refusal(&event, Cause::Limit, &limited.reason);
@@ -44,16 +86,16 @@ impl Session {
         if let Origin::Client { viewer, .. } = &mut self.origin {
             *viewer = self.viewer.load_full();
         }
-        let (relay, origin, app) = (self.relay.clone(), self.origin.clone(), self.app);
+        let submission = Submission {
+            relay: self.relay.clone(),
+            origin: self.origin.clone(),
+            scope: self.scope.clone(),
+            app: self.app,
+        };
         let done = move |result| CompletedTask::Published(Published { id, result, bytes });
-        self.in_flight.push(match &self.scope {
-            Scope::All => async move { done(relay.root.publish(event, origin, app).await) }.boxed(),
-            Scope::Topic(name) => {
-                let candidate =
-                    Candidate { event, origin, target: Target::Topics(vec![name.clone()]) };
-                async move { done(explained(relay.ingest.submit_explained(candidate).await)) }
-                    .boxed()
-            }
+        self.in_flight.push(match refusal {
+            None => submission.run(event).map(done).boxed(),
+            Some(reason) => submission.run_for_outsider(event, reason).map(done).boxed(),
         });
         Ok(None)
     }

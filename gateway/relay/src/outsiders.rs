@@ -1,0 +1,46 @@
+//! What clients that may not write can still publish (`access.open_to_replies`): direct messages to owners and
+//! listed keys, answers to their events, and requests to delete such answers.
+
+use nostr_gateway_pipeline::{Audience, LocalReason, StoreError, context::Referenced};
+use nostr_gateway_protocol::{Event, PublicKey, context, kinds};
+
+use crate::Relay;
+
+const MESSAGES: [u16; 2] = [kinds::DIRECT_MESSAGE, kinds::GIFT_WRAP];
+
+impl Relay {
+    /// Whether an outsider's event of this kind is worth a look at the store.
+    pub(crate) fn may_take_from_outsider(&self, kind: u16) -> bool {
+        self.access.is_open_to_replies()
+            && (MESSAGES.contains(&kind) || context::ANSWER_KINDS.contains(&kind))
+    }
+
+    /// Whether an outsider may publish the event. Its signature is not checked yet.
+    pub(crate) async fn takes_from_outsider(&self, event: &Event) -> Result<bool, StoreError> {
+        if MESSAGES.contains(&event.kind) {
+            // With a further recipient, outsiders could write to each other here.
+            let mut recipients = event.tag_values("p").map(PublicKey::parse).peekable();
+            return Ok(recipients.peek().is_some()
+                && recipients.all(|key| key.is_some_and(|key| self.is_insider(&key))));
+        }
+        let targets = self.reader.referenced(context::answered(event)).await?;
+        let mut authors = targets.all().filter(|target| is_no_secret(target)).map(|t| t.author);
+        Ok(if event.kind == kinds::DELETION {
+            authors.any(|author| author == event.pubkey)
+        } else {
+            authors.any(|author| self.is_insider(&author))
+        })
+    }
+
+    fn is_insider(&self, key: &PublicKey) -> bool {
+        self.owners.contains(key) || self.access.is_listed(key)
+    }
+}
+
+/// The answer to an outsider must not show that a private event is stored.
+fn is_no_secret(target: &Referenced) -> bool {
+    let audience = target.placement.audience;
+    !audience.is_private()
+        && audience != Audience::Local(LocalReason::Waiting)
+        && !audience.is_hidden_from_pages(target.kind)
+}

@@ -81,6 +81,9 @@ section! {
         /// includes these events.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plugins: Option<Vec<String>>, Texts(checks::plugin_id);
+        /// Refuse the events that plugins hide on arrival, so that other members of the topics do not get them.
+        #[serde(default)]
+        drop_hidden: bool, Switch;
         /// Authenticate to the relays with the gateway's key (NIP-42).
         #[serde(default)]
         auth: bool, Switch;

@@ -16,9 +16,10 @@ use nostr_gateway_pipeline::{
     budget::{self, Class, Pool},
     metrics::Metrics,
     moderation::Moderation,
+    refusals::Cause,
 };
 use nostr_gateway_protocol::{
-    Event, EventId, PublicKey, TopicName, compute_id, context::has_context, kinds,
+    Event, EventId, Prefix, PublicKey, TopicName, compute_id, context::has_context, kinds,
 };
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
@@ -28,7 +29,12 @@ use tokio::{
 };
 
 use super::{refused_events::RefusedEvents, seen::SeenEvents};
-use crate::{context::RelayContext, follow::LatestPosts, relay_query::RelayQuery};
+use crate::{
+    context::RelayContext,
+    follow::LatestPosts,
+    relay_query::RelayQuery,
+    waiting_events::{WaitingEvent, WaitingEvents, person_behind},
+};
 
 /// Events of one request in flight.
 const MAX_IN_FLIGHT: usize = 512;
@@ -91,6 +97,15 @@ impl IntakeStats {
     /// Resets the count of forged events, for a new connection.
     pub fn reset(&self) {
         self.junk.0.store(0, Ordering::Relaxed);
+    }
+
+    /// Counts a held event that no longer waits for a job.
+    pub fn count_end_of_wait(&self, is_stored: bool) {
+        if is_stored {
+            self.new.fetch_add(1, Ordering::Relaxed);
+        } else {
+            *self.refused.lock().entry(Prefix::Blocked.as_str()).or_default() += 1;
+        }
     }
 
     fn count(&self, outcome: &Outcome) {
@@ -163,6 +178,8 @@ pub(super) struct IntakeSource {
     pub rate_limit: Mutex<Pacer>,
     /// The lowest `created_at` of the events that were dated too far in the future.
     pub too_early: watch::Sender<Option<u64>>,
+    /// Stays empty for a one-time sync, which ends before the jobs do.
+    pub waiting: WaitingEvents,
 }
 
 /// Result of a submitted event, for updating cursors.
@@ -204,13 +221,28 @@ impl<'s> IntakeBatch<'s> {
         Self { is_context: true, ..Self::new(source) }
     }
 
-    /// Submits an event; waits while too many are in flight.
-    pub async fn send(&mut self, event: Event, mark: u64) {
-        let Self { source, is_context, .. } = *self;
-        if source.is_refused(&event.id) {
-            self.settled.push((mark, IntakeResult::Done));
-            return;
+    /// Waits while too many events of the relay wait for jobs. Call it between requests, because a reader that
+    /// stops within one blocks the connection, over which the jobs get their profiles.
+    pub async fn make_room(&mut self) {
+        if self.source.waiting.count() > 0 {
+            // The events in flight may have to wait, too.
+            self.drain().await;
+            self.source.waiting.room().await;
         }
+    }
+
+    /// Submits an event, unless the present rules have refused it; waits while too many are in flight.
+    pub async fn send(&mut self, event: Event, mark: u64) {
+        if self.source.is_refused(&event.id) {
+            self.settled.push((mark, IntakeResult::Done));
+        } else {
+            self.send_again(event, mark).await;
+        }
+    }
+
+    /// Like [`Self::send`], also for a refused event.
+    pub async fn send_again(&mut self, event: Event, mark: u64) {
+        let Self { source, is_context, .. } = *self;
         source.taken.received.fetch_add(1, Ordering::Relaxed);
         source.intake.metrics.upstream_events.inc();
         source.seen.insert(&event.id);
@@ -280,6 +312,11 @@ impl IntakeSource {
         self.intake.ingest.rules_version()
     }
 
+    /// Changes when refused events may have become due.
+    pub fn retries(&self) -> watch::Receiver<()> {
+        self.intake.ingest.budgets().retries().for_streams()
+    }
+
     /// The earliest `created_at` that is accepted now, in Unix seconds.
     pub fn takes_since(&self) -> u64 {
         self.intake.ingest.oldest_accepted()
@@ -343,6 +380,7 @@ impl IntakeSource {
             self.too_early
                 .send_modify(|at| *at = Some(at.map_or(created_at, |at| at.min(created_at))));
         }
+        let person = person_behind(&event);
         let rules = self.rules_version();
         let submitted =
             self.intake.ingest.submit_from_relay(Candidate { event, origin, target }, is_copy);
@@ -351,7 +389,12 @@ impl IntakeSource {
         let (outcome, remark) = submitted.await;
         let is_stored =
             matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_) | Outcome::Duplicate);
+        // It is counted when it leaves the queue.
+        let is_followed = matches!(outcome, Outcome::Refused(Cause::Review, _))
+            && outcome.is_settled()
+            && self.demand.is_some();
         match (&self.context, &outcome, note, cost) {
+            (_, _, note, _) if is_followed => self.waiting.add(WaitingEvent { id, person, note }),
             (Some(context), Outcome::Stored(_) | Outcome::AddedToTopic(_), _, Some(cost)) => {
                 context.record_stored(cost)
             }
@@ -364,7 +407,11 @@ impl IntakeSource {
         {
             latest_posts.record(&self.url, pubkey, created_at.min(unix_now()));
         }
-        self.taken.count(&outcome);
+        if is_followed {
+            self.taken.junk.count(&outcome);
+        } else {
+            self.taken.count(&outcome);
+        }
         (self.observer)(&outcome);
         if can_skip_repeat(&outcome, is_hidden || remark.is_some() && !is_copy, is_early) {
             self.refusals.insert(rules, &self.url, &id);
@@ -393,8 +440,7 @@ fn can_skip_repeat(outcome: &Outcome, is_private: bool, is_early: bool) -> bool 
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_pipeline::refusals::Cause;
-    use nostr_gateway_protocol::{Prefix, Reason};
+    use nostr_gateway_protocol::Reason;
 
     use super::*;
 

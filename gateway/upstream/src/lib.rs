@@ -42,6 +42,7 @@ mod stream;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod waiting_events;
 
 pub use config::UpstreamConfig;
 pub use egress_policy::EgressPolicy;

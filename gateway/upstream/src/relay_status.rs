@@ -54,6 +54,8 @@ pub struct CatchUpStatus {
     pub fetched: u64,
     /// Events that the relay lists (NIP-77), but does not send.
     pub withheld: u64,
+    /// Events that wait for the jobs of plugins. The backfill pauses while they are many.
+    pub waiting: u64,
     /// How far back the backfill has come, in Unix seconds.
     pub reached: Option<u64>,
     /// When all queries were last complete, in Unix seconds.

@@ -198,6 +198,7 @@ impl Streams {
         }
         for name in names.iter().filter(|name| applied.removed.contains(name)) {
             self.start.scopes.set(&name.as_str().into(), None);
+            self.start.scopes.set_drops_hidden(&name.as_str().into(), false);
             self.forget(name);
         }
         self.start_and_stop();
@@ -449,6 +450,7 @@ impl Streams {
         let tasks = self.start.tasks.child();
         // Must be set before the first event.
         self.start.scopes.set(&config.name.as_str().into(), config.plugins.as_deref());
+        self.start.scopes.set_drops_hidden(&config.name.as_str().into(), config.drop_hidden);
         let stream = Stream::new(config.clone(), &self.start.setup);
         tasks.spawn("upstream", stream.clone().run(tasks.clone()));
         (entry.obstacle, entry.since) = (None, unix_now());

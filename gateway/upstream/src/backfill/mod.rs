@@ -293,7 +293,7 @@ impl<'a> Backfill<'a> {
     /// Events that all topics would evict, or that are too old to be accepted, are not fetched.
     fn kept_since(&self) -> u64 {
         let topics = self.source.topics.iter();
-        let kept = topics.map(|topic| self.backfill.reader.kept_since(topic)).min().unwrap_or(0);
+        let kept = topics.map(|topic| self.backfill.reader.streams_since(topic)).min().unwrap_or(0);
         kept.max(self.source.takes_since())
     }
 

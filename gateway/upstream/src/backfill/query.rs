@@ -33,6 +33,7 @@ pub(crate) async fn query(
     filters: &[Filter],
     mut takes: impl FnMut(&Event) -> bool,
 ) -> Result<Reply, RelayClientError> {
+    intake_batch.make_room().await;
     let mut fetch = client.fetch(filters, Priority::History);
     loop {
         match intake_batch.drain_while(fetch.next()).await? {

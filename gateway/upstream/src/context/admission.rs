@@ -84,7 +84,12 @@ impl Session<'_> {
             Vec::from_iter(events.iter().map(|event| (event.id, wants_of(event)))),
         );
         events.retain(|event| !source.is_refused(&event.id));
-        let _guard = if events.is_empty() { None } else { Some(stream.admitting.lock().await) };
+        let _guard = if events.is_empty() {
+            None
+        } else {
+            source.waiting.room().await;
+            Some(stream.admitting.lock().await)
+        };
 
         let targets =
             events.iter().flat_map(wants_of).filter(|want| matches!(want, Want::Answers(_)));

@@ -291,6 +291,7 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
         private: parts.private.clone(),
         rate_limit: Pacer::with_rate(0).into(),
         too_early: Default::default(),
+        waiting: Default::default(),
     }
 }
 

@@ -6,6 +6,7 @@ mod early_events;
 mod live;
 mod signals;
 mod visit;
+mod waiting;
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -126,6 +127,7 @@ impl UpstreamRelay {
                 private,
                 rate_limit,
                 too_early: Default::default(),
+                waiting: Default::default(),
             },
             backfill: BackfillState::new(key, store, reader, look_back_quota),
             status_tracker: RelayStatusTracker::new(),
@@ -156,7 +158,8 @@ impl UpstreamRelay {
     pub fn status(&self) -> RelayStatus {
         let context = self.source.context.as_ref().map(|context| context.status());
         let learned_limits = self.remote.learned_limits(&self.access);
-        let status = self.status_tracker.status(&self.source.url, &self.source.taken);
+        let mut status = self.status_tracker.status(&self.source.url, &self.source.taken);
+        status.catch_up.waiting = self.source.waiting.count() as u64;
         RelayStatus { context, learned_limits, ..status }
     }
 
@@ -319,6 +322,7 @@ impl UpstreamRelay {
             why = self.live(&client, &signals) => why,
             why = self.run_backfill(&client, &signals, self.remote.backfill_delay()) => why,
             never = self.fetch_early_events(&signals) => match never {},
+            never = self.serve_waiting_events(&client) => match never {},
             Some(never) = context => match never {},
         };
         self.status_tracker.lost(&client);

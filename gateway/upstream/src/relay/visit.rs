@@ -40,7 +40,14 @@ impl UpstreamRelay {
             let _ = timeout(CHALLENGE_TIMEOUT, client.authenticated()).await;
         }
         let max_time = if self.source.context.is_some() { CONTEXT_TIMEOUT } else { NOTES_TIMEOUT };
-        let gap = match timeout(max_time, self.fetch_all(&client)).await {
+        let fetching = async {
+            tokio::select! {
+                fetched = self.fetch_all(&client) => fetched?,
+                never = self.serve_waiting_events(&client) => match never {},
+            }
+            self.serve_waiting_events_once(&client).await
+        };
+        let gap = match timeout(max_time, fetching).await {
             Ok(Ok(())) => self.status().catch_up.gap,
             Ok(Err(BackfillError::Unanswered(cause))) if cause.is_forbidden() => {
                 return Err(VisitError::Unavailable(cause.to_string()));

@@ -139,6 +139,10 @@ impl<T: EventReader> EventReader for Instantaneous<T> {
         self.0.kept_since(topic)
     }
 
+    fn streams_since(&self, topic: &TopicName) -> u64 {
+        self.0.streams_since(topic)
+    }
+
     fn version(&self, topic: &TopicName) -> u64 {
         self.0.version(topic)
     }
@@ -152,6 +156,10 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
         save_publish_cursor(key: StreamRelay, at: PublishCursor, dropped: Vec<DroppedEvent>) -> ();
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
         lifted_bans(after: u64) -> Vec<(u64, LiftedBan)>;
+        waiting_events(key: StreamRelay) -> Vec<nostr_gateway_protocol::Event>;
+        waiting_ids(key: StreamRelay) -> Vec<EventId>;
+        due_retries(key: StreamRelay, before: u64, max: usize) -> Vec<EventId>;
+        end_retries(key: StreamRelay, ids: Vec<EventId>, before: u64) -> ();
         dropped(stream: Arc<str>) -> Vec<DroppedEvent>;
         add_to_quota(name: String, day: u64, bytes: u64) -> u64;
         relay_limits(url: Arc<str>) -> Vec<SavedLimit>;

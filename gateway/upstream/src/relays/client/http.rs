@@ -76,9 +76,8 @@ async fn exchange(
 ) -> Result<HttpResponse, HttpError> {
     let built = build(request).map_err(HttpError::Denied)?;
     let stream = connect::connect(&request.url, options).await.map_err(|error| match error {
-        // Without the address, which would tell a plugin about the local network.
         RelayClientError::PrivateAddress(_) => {
-            HttpError::Denied(format!("{} has a private address", request.url.authority()))
+            HttpError::PrivateAddress(request.url.authority().to_owned())
         }
         error => HttpError::Failed(error.to_string()),
     })?;

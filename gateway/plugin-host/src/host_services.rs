@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
     AuthorStats, Budgets, KvChange, KvPair, KvStore, Lookup, LookupBudget, LookupError, Owners,
-    StoreError, StreamScopes, http::HttpClient, metrics::Metrics,
+    PrivateTopics, StoreError, StreamScopes, http::HttpClient, metrics::Metrics,
 };
 use nostr_gateway_protocol::PublicKey;
 
@@ -26,6 +26,7 @@ pub struct HostServices {
     pub owners: Owners,
     /// Has the known authors.
     pub budgets: Budgets,
+    pub private: PrivateTopics,
     pub http: Arc<dyn HttpClient>,
     pub http_rates: Arc<DomainRates>,
     /// Has the last good downloads of each plugin.
@@ -49,6 +50,7 @@ impl HostServices {
             scopes: StreamScopes::default(),
             owners: Owners::default(),
             budgets: Budgets::default(),
+            private: PrivateTopics::default(),
             http: Arc::new(ScriptedHttp::default()),
             http_rates: Arc::default(),
             downloads_dir: None,

@@ -6,12 +6,16 @@ use nostr_gateway_sys::backoff::doubled;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-use crate::sanitize::one_line;
+use crate::{sanitize::one_line, shadow_waits::ShadowWaits};
 
 /// Events in flight can exceed it by one job each.
-const MAX_JOBS: usize = 2_000;
+const MAX_JOBS: usize = 4_000;
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
+/// Jobs that the gateway's rate limit has kept back spread their next runs over this time for each queued job, so
+/// that one is usually there when the limit allows a request.
+const SPREAD_PER_JOB: Duration = Duration::from_millis(500);
+const MAX_SPREAD: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub struct JobQueue {
@@ -19,6 +23,22 @@ pub struct JobQueue {
     pub name: String,
     jobs: Mutex<HashMap<String, Job>>,
     changed: Notify,
+    pub shadow: ShadowWaits,
+}
+
+/// How a run has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunEnd {
+    /// No event waits for the job.
+    Done,
+    Undecided,
+    /// Events wait, because the gateway's own rate limit has kept a request back.
+    RateLimited,
+}
+
+/// A pause that is up to a quarter shorter, so that what has failed together is not retried together.
+pub fn with_jitter(pause: Duration) -> Duration {
+    pause.mul_f64(rand::random_range(0.75..=1.0))
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +58,12 @@ pub struct AwaitedJob {
 
 impl JobQueue {
     pub fn new(name: String) -> Arc<Self> {
-        Arc::new(Self { name, jobs: Mutex::default(), changed: Notify::new() })
+        Arc::new(Self {
+            name,
+            jobs: Mutex::default(),
+            changed: Notify::new(),
+            shadow: ShadowWaits::default(),
+        })
     }
 
     /// `None` if the queue is full.
@@ -90,16 +115,22 @@ impl JobQueue {
     }
 
     /// Ends a run. If events still wait for the job, it runs again after a pause.
-    pub fn finish(&self, name: &str, is_awaited: bool) {
+    pub fn finish(&self, name: &str, end: RunEnd) {
         let mut jobs = self.jobs.lock();
         let Some(Job { due, pauses, .. }) = jobs.remove(name) else { return };
-        let due =
-            due.or(is_awaited.then(|| Instant::now() + doubled(FIRST_PAUSE, pauses, MAX_PAUSE)));
+        let (pause, pauses) = match end {
+            RunEnd::Done => (None, 0),
+            RunEnd::Undecided => {
+                (Some(with_jitter(doubled(FIRST_PAUSE, pauses, MAX_PAUSE))), pauses + 1)
+            }
+            RunEnd::RateLimited => {
+                let spread = (SPREAD_PER_JOB * jobs.len() as u32).min(MAX_SPREAD);
+                (Some(FIRST_PAUSE + spread.mul_f64(rand::random())), pauses)
+            }
+        };
+        let due = due.or(pause.map(|pause| Instant::now() + pause));
         if due.is_some() {
-            jobs.insert(
-                name.to_owned(),
-                Job { due, is_running: false, pauses: if is_awaited { pauses + 1 } else { 0 } },
-            );
+            jobs.insert(name.to_owned(), Job { due, is_running: false, pauses });
             self.changed.notify_one();
         }
     }

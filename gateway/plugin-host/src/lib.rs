@@ -35,6 +35,7 @@ pub mod package;
 pub mod program;
 mod recent;
 mod sanitize;
+mod shadow_waits;
 mod summary;
 pub mod test_run;
 mod wasm;
@@ -53,7 +54,7 @@ pub use kv::Kv;
 pub use package::fingerprint::fingerprint;
 pub use recent::LogPage;
 pub use summary::{ManifestSummary, PluginDetails, PluginState, PluginSummary};
-pub use wasm::capabilities::downloads::DOWNLOADS_DIR;
+pub use wasm::{capabilities::downloads::DOWNLOADS_DIR, compile_cache::CompileCache};
 
 /// Returns the plugins directory, and whether the configuration names it. A named
 /// directory must exist; the default one need not.

@@ -82,7 +82,8 @@ impl GatewayCore {
         let rules = Box::new(store.moderation());
         let moderation =
             Moderation::load(rules).await.context("cannot read the moderation rules")?;
-        let moderation = Arc::new(moderation);
+        let moderation =
+            Arc::new(moderation.with_listed_keys(&config.access.pubkeys, store.budgets()));
 
         let kv = Kv::start(store.clone(), metrics.clone()).context("cannot start the plugins")?;
         let services = HostServices {
@@ -92,6 +93,7 @@ impl GatewayCore {
             budget: Duration::from_millis(config.plugins.budget_ms),
             owners: store.owners().clone(),
             budgets: store.budgets(),
+            private: private.clone(),
             scopes: StreamScopes::default(),
             http: Arc::new(client_options.clone()),
             http_rates: Arc::default(),

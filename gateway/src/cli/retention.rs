@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use super::{Failure, GlobalArgs, Outcome, Output, Overrides, print};
 use crate::{
     clock::unix_now,
-    commands::format,
+    commands::{format, topic::all_moderators},
     config::{Config, Loaded},
     data_dir::{DataDir, DataDirError, replace},
+    plugins,
     plural::pluralize,
     store::{
         EventSummary, KindSummaries, RetentionConfig, RetentionForecast, RetentionSettings,
@@ -61,10 +62,13 @@ fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
         Err(DataDirError::InUse(_)) => None,
         Err(error) => return Err(error.to_string()),
     };
+    let (plugins_dir, _) = plugins::dir(&config.plugins, data_dir);
+    let admitted = [config.access.pubkeys.clone(), all_moderators(&plugins_dir)].concat();
     let settings = RetentionSettings {
         rules: &config.retention,
         storage: &config.storage,
         owners: &config.relay.owners,
+        admitted: &admitted,
     };
     forecast_retention(data_dir, &settings, now)
         .map_err(|error| format!("cannot read the database {}: {error}", database.display()))

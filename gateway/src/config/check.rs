@@ -186,6 +186,7 @@ mod tests {
             history: Some(crate::upstream::config::History::All),
             plugins: Some(Vec::new()),
             context: false,
+            drop_hidden: false,
             local: false,
             auth: false,
             rates: Default::default(),

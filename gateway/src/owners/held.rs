@@ -108,8 +108,8 @@ impl OwnerService {
 
     /// Returns the id, and the reason for which the event stays local if it was not shared.
     async fn release(&self, deferred: DeferredEvent) -> Result<(EventId, LocalReason), StoreError> {
-        let DeferredEvent { id, sharing: DeferredSharing { client, then, topics, .. }, .. } =
-            deferred;
+        let DeferredEvent { id, sharing, .. } = deferred;
+        let DeferredSharing { client, then, topics, is_trusted, .. } = sharing;
         let ended = Ok((id, LocalReason::CachingClient));
         let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
         let local = match then {
@@ -135,7 +135,7 @@ impl OwnerService {
         if then != Audience::Public {
             self.learn(ClientFact::Author(client, author));
         }
-        let outcome = self.submit(event, origin, Target::Released(topics)).await;
+        let outcome = self.submit(event, origin, Target::Released { topics, is_trusted }).await;
         if !outcome.is_settled() {
             return Err(StoreError::Other(outcome.ok().1.into_owned()));
         }

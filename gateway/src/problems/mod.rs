@@ -15,7 +15,7 @@ use tokio::{sync::Mutex, time::Instant};
 
 pub use access::UnconfirmedAccess;
 pub use list::Internet;
-pub use settings::TunnelWarning;
+pub use settings::{SharedDrafts, TunnelWarning};
 
 use crate::{
     clock::unix_now,

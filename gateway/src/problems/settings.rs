@@ -7,9 +7,10 @@ use futures_util::future::BoxFuture;
 use crate::{
     app::Reload,
     pipeline::{
-        StoreError,
+        Budgets, StoreError,
         problems::{Problem, ProblemCode, ProblemSource, known},
     },
+    relay::config::{AccessConfig, AccessRule},
 };
 
 impl ProblemSource for Reload {
@@ -43,5 +44,29 @@ impl ProblemSource for TunnelWarning {
             )
         });
         known(Vec::from_iter(problem))
+    }
+}
+
+/// Listed while several keys read each other's drafts and wallets.
+pub struct SharedDrafts {
+    pub access: AccessConfig,
+    /// They know the listed keys.
+    pub budgets: Budgets,
+}
+
+impl ProblemSource for SharedDrafts {
+    fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
+        let AccessConfig { read, open_drafts, private_drafts, .. } = self.access;
+        let keys = self.budgets.authors().listed().len();
+        // With `open_drafts`, the operator has chosen this.
+        if read != AccessRule::List || private_drafts || open_drafts || keys < 2 {
+            return known(Vec::new());
+        }
+        let effect =
+            format!("the {keys} listed keys can read each other's drafts, wallets and app data");
+        known(vec![Problem::new(ProblemCode::DraftsShared, "", effect).remedy(
+            "set this and restart, or access.open_drafts if all keys are yours",
+            "config set access.private_drafts true",
+        )])
     }
 }

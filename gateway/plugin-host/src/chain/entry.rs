@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use nostr_gateway_pipeline::Context;
+use nostr_gateway_pipeline::{Audience, Context, PendingReview, Placement};
 use nostr_gateway_protocol::Event;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -242,7 +242,12 @@ impl ChainEntry {
             Verdict::Reject(reason) => record("reject", reason.to_string()),
             Verdict::ShadowReject => record("shadow-reject", String::new()),
             Verdict::Hold(reason) => record("hold", reason.clone()),
-            Verdict::Wait(job) => record("hold", job.to_string()),
+            Verdict::Wait(awaited) => {
+                record("hold", awaited.to_string());
+                if self.is_dry_run() {
+                    awaited.queue.shadow.add(&awaited.job, as_held(event, context));
+                }
+            }
         }
         if self.is_dry_run() { Some(Verdict::Accept) } else { verdict }
     }
@@ -250,5 +255,17 @@ impl ChainEntry {
     /// Returns whether it is enabled.
     pub fn is_on(&self) -> bool {
         !matches!(self.loaded, Loaded::Disabled)
+    }
+}
+
+/// What the review queue would have of an event, as far as the plugin's log shows it.
+fn as_held(event: &Event, context: &Context<'_>) -> PendingReview {
+    PendingReview {
+        event: event.clone(),
+        reason: String::new(),
+        origin: context.origin.log_name(),
+        placement: Placement::new(Audience::Isolated, context.topics.to_vec()),
+        received_at: context.received_at,
+        waiting: None,
     }
 }

@@ -11,7 +11,7 @@ use nostr_gateway_pipeline::{
     StoreError,
     hiding::{HidingStore, Selection},
 };
-use nostr_gateway_protocol::PublicKey;
+use nostr_gateway_protocol::{Filter, PublicKey};
 use parking_lot::Mutex;
 
 use super::{entry::ChainEntry, hiding_requests::Requests, version::ChainVersion};
@@ -21,6 +21,8 @@ use crate::{host_services::HostServices, wasm::instance::Instance};
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Time after a reload in which the events that the previous chain has evaluated are committed.
 const RELOAD_DELAY: Duration = Duration::from_secs(1);
+/// With more newly admitted keys, all hidden events are evaluated again.
+const MAX_AUTHORS: usize = 1_000;
 
 pub struct Hider {
     pub store: Arc<dyn HidingStore>,
@@ -28,6 +30,8 @@ pub struct Hider {
     pub changing: Mutex<()>,
     cleaned: Mutex<Cleaned>,
     reloads: Mutex<Vec<Reload>>,
+    /// The listed and the named keys at the last update.
+    admitted: Mutex<(Arc<BTreeSet<PublicKey>>, BTreeSet<PublicKey>)>,
     pub thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -73,6 +77,7 @@ impl Hider {
             changing: Mutex::default(),
             cleaned: Mutex::default(),
             reloads: Mutex::default(),
+            admitted: Mutex::default(),
             thread: Mutex::default(),
         }
     }
@@ -110,7 +115,30 @@ impl Hider {
         self.store.show_authors(owners.iter().copied().collect())
     }
 
-    /// Applies changes of the chain and the owners.
+    /// Selects the hidden events of the keys that were admitted since the last call.
+    fn of_newly_admitted(
+        &self,
+        listed: Arc<BTreeSet<PublicKey>>,
+        named: BTreeSet<PublicKey>,
+    ) -> Option<Selection> {
+        let (listed_before, named_before) = &mut *self.admitted.lock();
+        if Arc::ptr_eq(listed_before, &listed) && *named_before == named {
+            return None;
+        }
+        let new = listed.difference(listed_before).chain(named.difference(named_before));
+        let authors = Vec::from_iter(BTreeSet::from_iter(new.copied()));
+        *listed_before = listed;
+        *named_before = named;
+        let authors = match authors.len() {
+            0 => return None,
+            1..=MAX_AUTHORS => Some(authors),
+            _ => None,
+        };
+        let filter = Filter { authors, ..Filter::default() };
+        Some(Selection { filter, only_hidden: true, topic: None })
+    }
+
+    /// Applies changes of the chain, the owners and the admitted keys.
     pub fn update(&self, chain: &ChainVersion, services: &HostServices, requests: &Requests) {
         let mut named = BTreeSet::new();
         let enforced = || chain.entries.iter().filter(|entry| entry.is_on() && !entry.is_dry_run());
@@ -133,7 +161,13 @@ impl Hider {
                 requests.push(&entry.id, vec![hidden]);
             }
         }
-        services.budgets.authors().set_named(&Vec::from_iter(named));
+        let authors = services.budgets.authors();
+        authors.set_named(&Vec::from_iter(named.iter().copied()));
+        if let Some(selection) = self.of_newly_admitted(authors.listed(), named) {
+            for entry in enforced().filter(|entry| entry.hiding().is_some()) {
+                requests.push(&entry.id, vec![selection.clone()]);
+            }
+        }
         let is_due = |reload: &mut Reload| reload.at.elapsed() >= RELOAD_DELAY;
         let due = Vec::from_iter(self.reloads.lock().extract_if(.., is_due));
         for reload in due {

@@ -147,6 +147,10 @@ impl Arriving {
         }
     }
 
+    pub fn hides(&self) -> &[Hide] {
+        &self.hides
+    }
+
     pub fn finish(self) -> Effects {
         let Self { in_flight, hides, requests } = self;
         let Some((queue, guard)) = in_flight else { return Effects::default() };

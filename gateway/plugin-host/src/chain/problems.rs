@@ -52,6 +52,8 @@ impl ChainEntry {
                 problem.remedy("set what is missing, or remove the plugin", self.command("show")),
             );
         }
+        problems.extend(self.private_addresses());
+        problems.extend(self.reported_problem());
         problems.extend(failed_download);
         problems.extend(self.failed_job());
         problems
@@ -91,6 +93,32 @@ impl ChainEntry {
                 failing
             }
         })
+    }
+
+    fn private_addresses(&self) -> Option<Problem> {
+        let hosts = Vec::from_iter(self.plugin()?.shared.private_hosts.lock().clone());
+        let effect = format!(
+            "the plugin {} may not contact {}, because that is a private address here",
+            self.id,
+            hosts.join(" and ")
+        );
+        let grant = format!("private-address:{}", hosts.first()?);
+        let problem = Problem::new(ProblemCode::PrivateAddress, &self.id, effect);
+        let command = format!("{} --grant {}", self.command("enable"), argument(&grant));
+        Some(problem.remedy("if you control that name, allow it", command))
+    }
+
+    fn reported_problem(&self) -> Option<Problem> {
+        let message = self.plugin()?.shared.problem.lock().clone()?;
+        let effect =
+            format!("the plugin {} reports: {}", self.id, one_line(&message, MAX_CAUSE_BYTES));
+        let problem = Problem::new(ProblemCode::PluginWarning, &self.id, effect);
+        Some(
+            problem.remedy(
+                "check its settings and the files that it downloads",
+                self.command("config"),
+            ),
+        )
     }
 
     fn failed_download(&self) -> Option<Problem> {

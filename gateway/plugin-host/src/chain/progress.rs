@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::{Context, Decision, ExternalAnswer, ExternalQuery, hiding::Effects};
+use nostr_gateway_pipeline::{
+    Context, Decision, ExternalAnswer, ExternalQuery,
+    hiding::{Effects, Hide},
+};
 use nostr_gateway_protocol::{EventId, Reason, TopicName, VerifiedEvent};
 
 use super::{
@@ -49,6 +52,25 @@ impl ChainProgress {
             needs_review: false,
             jobs: Vec::new(),
         }
+    }
+
+    /// Takes the event out of the topics in which plugins hide it. Returns one of their decisions if it is hidden
+    /// everywhere, or no topic is left.
+    pub fn leave_hiding_topics(&mut self, context: &Context<'_>) -> Option<Hide> {
+        let hides = self.hiding.hides();
+        let topics = self.routed.as_deref().unwrap_or(context.topics);
+        let hide_in =
+            |topic: &TopicName| hides.iter().find(|hide| hide.topic.as_ref() == Some(topic));
+        if let Some(everywhere) = hides.iter().find(|hide| hide.topic.is_none()) {
+            return Some(everywhere.clone());
+        }
+        let hide = topics.iter().find_map(hide_in)?;
+        let left = Vec::from_iter(topics.iter().filter(|topic| hide_in(topic).is_none()).cloned());
+        if left.is_empty() {
+            return Some(hide.clone());
+        }
+        self.routed = Some(left);
+        None
     }
 
     /// The decision after the last plugin.

@@ -127,7 +127,11 @@ pub fn call(
         }
     };
     let (tags, names, keys) = (event.tags(), convert::names(topics), event.keys());
-    let facts = Facts { is_outgoing: context.direction != Direction::In, ..event.facts.clone() };
+    let facts = Facts {
+        is_outgoing: context.direction != Direction::In,
+        is_written_inside: plugin.shared.private.is_written_inside(topics, context.origin),
+        ..event.facts.clone()
+    };
     let mut context = convert::context(context, &names, &keys, event.address());
     if plugin.shared.is_public_only {
         (context.authenticated, context.address) = (&[], None);

@@ -102,6 +102,15 @@ impl ChainWorker {
                 }),
             };
             let Some(slot) = slot else {
+                if self.shared.services.scopes.drops_hidden(context.origin)
+                    && let Some(hide) = progress.leave_hiding_topics(context)
+                {
+                    // The plugin's requests still count, because it may have recognized earlier events, too.
+                    progress.hiding.finish().on_stored.into_iter().for_each(|request| request());
+                    self.rejecting = hide.plugin;
+                    let text = format!("hidden, and the stream has drop_hidden: {}", hide.reason);
+                    break PolicyStep::Decided(Decision::Reject(Reason::blocked(text)));
+                }
                 let (decision, effects) = progress.finish();
                 self.effects = effects;
                 break PolicyStep::Decided(decision);

@@ -145,10 +145,10 @@ impl Grants {
         let uses_http = Capability::HTTP.is_among(&usable);
         usable
             .retain(|wanted| self.is_everything || !wanted.needs_grant || granted.contains(wanted));
-        for more in granted
-            .iter()
-            .filter(|more| more.name == Capability::HTTP.name || **more == Capability::PRIVATE_DATA)
-        {
+        for more in granted.iter().filter(|more| {
+            [Capability::HTTP.name, Capability::PRIVATE_ADDRESS.name, Capability::PRIVATE_DATA.name]
+                .contains(&more.name)
+        }) {
             if uses_http && !usable.contains(more) {
                 usable.push(more.clone());
             }

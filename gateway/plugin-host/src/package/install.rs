@@ -3,6 +3,7 @@
 pub mod archive;
 mod data;
 mod replace;
+mod settings;
 
 use std::{
     fs, io,
@@ -26,6 +27,7 @@ use crate::{
     program::{self, Launch, Packed},
     test_run::{ScriptedHttp, TestRun},
     wasm::{
+        compile_cache::CompileCache,
         custom_section::section,
         plugin::{self, PluginError},
     },
@@ -98,6 +100,10 @@ pub struct Package {
     kept_files: Vec<(PathBuf, PathBuf)>,
     /// Where it runs before it is installed. Empty for a component without data.
     folder: PathBuf,
+    /// It is the version that a rollback returns to.
+    is_previous: bool,
+    /// Spares its checks the compilation.
+    pub cache: Option<CompileCache>,
     /// Deletes `folder` on drop.
     _temporary: Option<TempDir>,
 }
@@ -125,6 +131,8 @@ impl Package {
             data_error: None,
             kept_files: Vec::new(),
             folder: PathBuf::new(),
+            is_previous: false,
+            cache: None,
             _temporary: None,
         }
     }
@@ -252,7 +260,7 @@ impl Package {
         let http = Arc::new(ScriptedHttp::default());
         let (budget, loader) = (
             services.budget,
-            Loader::new(None, 0, HostServices { http: http.clone(), ..services }),
+            Loader::new(self.cache.clone(), 0, HostServices { http: http.clone(), ..services }),
         );
         let component: &[u8] = match &self.content {
             Content::Component(component) => component,

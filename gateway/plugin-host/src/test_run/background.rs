@@ -17,7 +17,7 @@ use url::Url;
 
 use super::{TestAnswer, TestRun};
 use crate::{
-    job_queue::AwaitedJob,
+    job_queue::{AwaitedJob, RunEnd},
     package::loader::LoadedPlugin,
     wasm::{
         call_error::CallError,
@@ -103,7 +103,7 @@ impl TestRun {
             && let Some(queue) = &plugin.shared.jobs
             && let Ok(job) = queue.take()
         {
-            queue.finish(&job, false);
+            queue.finish(&job, RunEnd::Done);
             let waiting = waiting
                 .iter()
                 .filter(|(awaited, _)| *awaited == job)

@@ -250,7 +250,7 @@ fn an_incompatible_interface_version_is_named() {
                     file = \"plugin.wasm\"\ncapabilities = [\"log\", \"config\", \"clock\"]";
     // The version is only in the names of imports and exports, always with five characters.
     let mut component = FIXTURES.to_vec();
-    let (from, to) = (b"@0.4.0", b"@0.7.3");
+    let (from, to) = (b"@0.5.0", b"@0.7.3");
     let places: Vec<_> =
         (0..component.len() - from.len()).filter(|&n| component[n..].starts_with(from)).collect();
     assert!(places.len() > 3);
@@ -260,7 +260,7 @@ fn an_incompatible_interface_version_is_named() {
     let cause = Plugins::new().folder("a", manifest, &component).load().cause("a");
     assert_eq!(
         cause,
-        "plugin.wasm: it was built for version 0.7.3 of the plugin interface; this gateway has 0.1.0, 0.2.0, 0.3.0, 0.4.0"
+        "plugin.wasm: it was built for version 0.7.3 of the plugin interface; this gateway has 0.1.0, 0.2.0, 0.3.0, 0.4.0, 0.5.0"
     );
 }
 

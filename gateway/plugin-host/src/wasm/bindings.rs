@@ -3,7 +3,7 @@
 #![allow(unsafe_code, reason = "generated: lifting and lowering")]
 
 wasmtime::component::bindgen!({
-    path: "../../wit/0.4.0",
+    path: "../../wit/0.5.0",
     world: "event-filter",
     // Passes events without copying them first.
     ownership: Borrowing { duplicate_if_necessary: true },
@@ -17,7 +17,7 @@ wasmtime::component::bindgen!({
 /// The world `secret-rotation`, with the same capabilities.
 pub mod rotation {
     wasmtime::component::bindgen!({
-        path: "../../wit/0.4.0",
+        path: "../../wit/0.5.0",
         world: "secret-rotation",
         with: {
             "nostr-gateway:plugin/log": super::nostr_gateway::plugin::log,
@@ -29,8 +29,8 @@ pub mod rotation {
 /// The types of the read hook, which own their values.
 pub mod queries {
     wasmtime::component::bindgen!({
-        path: "../../wit/0.4.0",
-        interfaces: "export nostr-gateway:plugin/queries@0.4.0;",
+        path: "../../wit/0.5.0",
+        interfaces: "export nostr-gateway:plugin/queries@0.5.0;",
     });
 
     pub use exports::nostr_gateway::plugin::queries::{Query, QueryFilter, QueryVerdict, Verb};
@@ -40,4 +40,4 @@ pub mod queries {
 pub const PACKAGE: &str = "nostr-gateway:plugin";
 
 /// All released versions of the package. The bindings are for the last one, which only adds to the others.
-pub const VERSIONS: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+pub const VERSIONS: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];

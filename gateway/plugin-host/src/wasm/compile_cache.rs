@@ -32,6 +32,7 @@ const MAX_BYTES: u64 = 1 << 30;
 const MAX_FILE_BYTES: u64 = 512 << 20;
 
 /// The cache directory and its HMAC key.
+#[derive(Clone)]
 pub struct CompileCache {
     dir: PathBuf,
     key: [u8; KEY_BYTES],
@@ -58,6 +59,13 @@ impl CompileCache {
         let key: [u8; KEY_BYTES] = rand::random();
         write(&dir, KEY, &[&key])?;
         Ok(Self { dir, key })
+    }
+
+    /// Like [`Self::open`], but only in a directory that exists and belongs to this user. A command of root must
+    /// not run the machine code of the service's user, nor create a cache that the service cannot use.
+    pub fn open_own(dir: &Path) -> io::Result<Self> {
+        require_own(&fs::metadata(dir)?)?;
+        Self::open(dir)
     }
 
     /// Returns the compiled component from the cache, or compiles and

@@ -1,7 +1,7 @@
 //! Converts events and their context to the WIT records that plugins get.
 
 use nostr_gateway_pipeline::{Context, Direction, Origin, PeerId};
-use nostr_gateway_protocol::{Event, Filter, TopicName};
+use nostr_gateway_protocol::{Event, Filter, TopicName, kinds};
 use serde_json::{Map, Value, json};
 
 use super::{bindings::nostr_gateway::plugin::types, capabilities::Facts};
@@ -27,17 +27,24 @@ impl<'a> LoweredEvent<'a> {
         let (keys, address) = match origin {
             Origin::Client { viewer, address, .. } => {
                 let keys = viewer.keys().iter().map(ToString::to_string).collect();
-                // Events from the log have no address.
-                let known = !address.is_unspecified();
+                // The visitors of a tunnel have 0.0.0.0. Without an address, plugins would take them for
+                // local programs.
+                let known = !origin.is_from_log();
                 (keys, known.then(|| address.to_canonical().to_string()))
             }
             _ => (Vec::new(), None),
         };
         // Events from the log have no peer.
         let neighbor = origin.peer().map(|(_, peer)| peer).filter(|peer| *peer != PeerId([0; 32]));
+        let wrap_sender = origin.viewer().filter(|_| event.kind == kinds::GIFT_WRAP);
         Self {
             facts: Facts {
                 author: Some(event.pubkey),
+                wrap_senders: wrap_sender
+                    .iter()
+                    .flat_map(|viewer| viewer.keys())
+                    .copied()
+                    .collect(),
                 neighbor,
                 headers: origin.viewer().and_then(|viewer| viewer.headers().cloned()),
                 ..Facts::default()

@@ -75,6 +75,7 @@ impl Instance {
         if let Some(state) = &shared.hiding {
             state.record_init(&store.data().hiding.requests);
         }
+        *shared.problem.lock() = store.data_mut().problem.take();
         Ok(Self { store, exports, hooks, plugin: Arc::clone(plugin), alive: true })
     }
 
@@ -228,6 +229,7 @@ fn store(plugin: &Plugin, shared: &Arc<Shared>, files: Arc<Files>) -> Store<Host
         facts: Facts::default(),
         hiding: HidingCalls::default(),
         uncaught: None,
+        problem: None,
         wasi: None,
         files,
         job: None,

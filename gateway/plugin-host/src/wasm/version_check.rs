@@ -48,7 +48,7 @@ mod tests {
             assert!(check_name(fits).is_ok(), "{fits}");
         }
         for (name, version) in [
-            ("nostr-gateway:plugin/log@0.5.0", "0.5.0"),
+            ("nostr-gateway:plugin/log@0.6.0", "0.6.0"),
             ("nostr-gateway:plugin/filter@1.0.0-rc.1", "1.0.0-rc.1"),
             ("nostr-gateway:plugin/filter@0.1.1", "0.1.1"),
             ("nostr-gateway:plugin/filter", "\"\""),
@@ -58,7 +58,7 @@ mod tests {
                 check_name(name).unwrap_err().to_string(),
                 format!(
                     "it was built for version {version} of the plugin interface; this gateway has \
-                     0.1.0, 0.2.0, 0.3.0, 0.4.0"
+                     0.1.0, 0.2.0, 0.3.0, 0.4.0, 0.5.0"
                 )
             );
         }

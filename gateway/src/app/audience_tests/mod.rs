@@ -158,9 +158,11 @@ impl World {
                 let approved = Target::Approved(Placement::new(audience, vec![name(topic)]));
                 (Origin::of_log_name("client").by_operator(), approved, None)
             }
-            Way::Release => {
-                (Origin::of_log_name("client"), Target::Released(vec![name("town")]), None)
-            }
+            Way::Release => (
+                Origin::of_log_name("client"),
+                Target::Released { topics: vec![name("town")], is_trusted: true },
+                None,
+            ),
         };
         self.used.insert(match origin {
             Origin::Client { .. } => "client",
@@ -177,7 +179,7 @@ impl World {
             Target::Marked(_) | Target::Restored(_) => "marked",
             Target::Shared(_) => "shared",
             Target::Successor(_) => unreachable!("only the pipeline submits successors"),
-            Target::Released(_) => "released",
+            Target::Released { .. } => "released",
             Target::Approved(_) => "approved",
         });
         match command {

@@ -7,7 +7,9 @@ use crate::{
     app::GatewayCore,
     gossip::{self, Gossip, config::IrohRelays},
     pipeline::problems::ProblemSource,
-    problems::{Internet, Problems, TunnelWarning, UnconfirmedAccess, clock::ClockMonitor},
+    problems::{
+        Internet, Problems, SharedDrafts, TunnelWarning, UnconfirmedAccess, clock::ClockMonitor,
+    },
 };
 
 impl Startup<'_> {
@@ -30,8 +32,12 @@ impl Startup<'_> {
 
         let tunnel = Arc::new(TunnelWarning(self.tunnel_warning.clone()));
         let access = Arc::new(UnconfirmedAccess { store: store.clone(), private });
+        let drafts = Arc::new(SharedDrafts {
+            access: self.config.access.clone(),
+            budgets: self.local.ingest.budgets().clone(),
+        });
         let mut all: Vec<Arc<dyn ProblemSource>> =
-            vec![store, gossip.clone(), plugins, clock, tunnel, access];
+            vec![store, gossip.clone(), plugins, clock, tunnel, access, drafts];
         all.extend(sources);
         let gossip = gossip.clone();
         let has_iroh_relays = self.config.endpoint.iroh_relays != IrohRelays::Disabled;

@@ -8,6 +8,10 @@ use sha2::{Digest, Sha256};
 use super::{CommandFailure, CommandOutput, GlobalArgs, Overrides, in_folder};
 use crate::{
     app::client_options,
+    commands::{
+        format::escaped,
+        plugin::secrets::{secret_paths, secrets_in_comment},
+    },
     pipeline::http,
     plugins::package::install::{Package, archive},
     protocol::hex,
@@ -16,9 +20,10 @@ use crate::{
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) fn pack(path: &Path) -> Result<CommandOutput, CommandFailure> {
-    let bytes = Package::read(path)?.pack()?;
-    let package = Package::unpack(&bytes)?;
+    let mut package = Package::unpack(&Package::read(path)?.pack()?)?;
     package.check()?;
+    let left_out = remove_secrets(&mut package)?;
+    let bytes = package.pack()?;
     let (id, version) = (&package.manifest.id, &package.manifest.version);
     let folder = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
     let file = in_folder(folder, &format!("{id}-{version}.tar.gz"));
@@ -26,9 +31,31 @@ pub(super) fn pack(path: &Path) -> Result<CommandOutput, CommandFailure> {
         .map_err(|error| CommandFailure(format!("{}: {error}", file.display())))?;
     let (file, sha256) = (file.to_string_lossy(), hex::encode(&Sha256::digest(&bytes)));
     Ok(CommandOutput {
-        json: json!({ "id": id, "version": version, "file": file, "sha256": sha256 }),
+        json: json!({ "id": id, "version": version, "file": file, "sha256": sha256, "left_out": left_out }),
         text: format!("{sha256}  {file}\n"),
     })
+}
+
+/// Returns the names of the removed settings. Says so on standard error, because the output is for `sha256sum`.
+fn remove_secrets(package: &mut Package) -> Result<Vec<String>, CommandFailure> {
+    let paths = secret_paths(&package.schema(), &package.manifest.config_values(), &[]);
+    paths.iter().try_for_each(|path| package.remove_setting(path))?;
+    let mut names = Vec::from_iter(paths.iter().map(|path| path.join(".")));
+    names.extend(package.text().lines().flat_map(secrets_in_comment));
+    if names.is_empty() {
+        return Ok(names);
+    }
+    package.retain_lines(|line| secrets_in_comment(line).is_empty())?;
+    eprintln!(
+        "left out the secret settings {}; if one is no secret, give it \"writeOnly\": false in the schema",
+        escaped(&names.join(", "))
+    );
+    if let Err(error) = package.check() {
+        eprintln!(
+            "warning: `plugin add` will refuse the package until the plugin starts without them: {error}"
+        );
+    }
+    Ok(names)
 }
 
 pub(super) fn parse_hash(text: &str) -> Result<String, &'static str> {

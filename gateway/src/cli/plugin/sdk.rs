@@ -4,7 +4,7 @@
 //! this gateway's interface, works without a network and stays with the project.
 
 /// The path of the interface in this repository, and in a plugin project.
-const WIT_HERE: &str = "\"../../wit/0.4.0\"";
+const WIT_HERE: &str = "\"../../wit/0.5.0\"";
 const WIT_THERE: &str = "\"wit\"";
 
 macro_rules! files {
@@ -51,10 +51,11 @@ const SOURCES: &[(&str, &str)] = files!(
     "src/topics.rs",
     "src/traffic.rs",
     "src/words.rs",
+    "src/zaps.rs",
 );
 
 const INTERFACE: &[(&str, &str)] = files!(
-    "wit/0.4.0":
+    "wit/0.5.0":
     "background.wit",
     "event-filter.wit",
     "host.wit",
@@ -100,7 +101,7 @@ mod tests {
     #[test]
     fn all_files_of_the_sdk_are_embedded() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for (place, listed) in [("plugins/sdk", SOURCES), ("wit/0.4.0", INTERFACE)] {
+        for (place, listed) in [("plugins/sdk", SOURCES), ("wit/0.5.0", INTERFACE)] {
             let place = root.join(place);
             let there: BTreeSet<_> = below(&place)
                 .iter()

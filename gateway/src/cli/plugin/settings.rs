@@ -61,7 +61,7 @@ pub(super) fn choose(args: &SetArgs, dirs: &PluginDirs) -> Outcome {
     let (Plugin { id, output }, values) = (&args.plugin, args.changes.iter().cloned().collect());
     let failed = |failure: super::CommandFailure| Failure::other(failure.0);
     let folder = dirs.details(id).map_err(failed)?.folder;
-    crate::commands::plugin::choices::set(&folder, &values)?;
+    crate::commands::plugin::choices::set(&folder, &dirs.data_dir, &values)?;
     Audit::new(&dirs.data_dir).record(
         Actor::Operator,
         "plugin_set",
@@ -86,7 +86,7 @@ pub(super) fn run(args: &ConfigArgs, dirs: &PluginDirs) -> Outcome {
         let reply = json!({ "id": id, "values": values, "schema": schema });
         return output.print(reply, || shown(id, &values, &schema));
     }
-    let (changed, message) = change(args, &folder, &schema)?;
+    let (changed, message) = change(args, &folder, &dirs.data_dir, &schema)?;
     if let Some(keys) = changed {
         let details = json!({ "id": id, "keys": keys });
         Audit::new(&dirs.data_dir).record(Actor::Operator, "plugin_configure", details);
@@ -103,9 +103,10 @@ pub(super) fn run(args: &ConfigArgs, dirs: &PluginDirs) -> Outcome {
 fn change(
     args: &ConfigArgs,
     folder: &Path,
+    data_dir: &Path,
     schema: &Value,
 ) -> Result<(Option<Vec<String>>, String), EditError> {
-    let mut file = SettingsFile::open(folder)?;
+    let mut file = SettingsFile::open(folder, data_dir)?;
     let (mut keys, mut message) = (Vec::new(), String::new());
     for key in &args.unset {
         let names = names_in(key)?;

@@ -10,7 +10,11 @@ use crate::{
     audit::{Actor, Audit},
     commands::{
         format::escaped,
-        plugin::{choices, requirements},
+        plugin::{
+            choices::{self, NewVersion},
+            requirements,
+            settings::compile_cache,
+        },
     },
     plugins::{
         ManifestSummary,
@@ -105,6 +109,7 @@ impl PluginDirs {
                  disable {id}`; events then pass unchecked until you add it again"
             )));
         }
+        package.cache = compile_cache(&self.data_dir);
         package.check().map_err(|error| {
             if kept.is_empty() { error } else { InstallError::Unfit(error.to_string()) }
         })?;
@@ -141,8 +146,8 @@ impl PluginDirs {
         is_update: bool,
     ) -> Result<CommandOutput, CommandFailure> {
         let folder = self.details(id)?.folder;
-        let Some((version, kept)) =
-            choices::change_version(&folder, id, is_update, &self.granted()?)?
+        let Some(NewVersion { version, kept, dropped }) =
+            choices::change_version(&folder, &self.data_dir, id, is_update, &self.granted()?)?
         else {
             return self.after(id, None, format!("{id} is up to date\n"));
         };
@@ -152,7 +157,12 @@ impl PluginDirs {
             action,
             json!({ "id": id, "version": version }),
         );
-        self.after(id, Some(&folder), format!("installed {id} {version}\n{}", describe(&kept)))
+        let mut message = format!("installed {id} {version}\n{}", describe(&kept));
+        if !dropped.is_empty() {
+            let names = escaped(&dropped.join(", "));
+            message += &format!("left out the settings that this version does not take: {names}\n");
+        }
+        self.after(id, Some(&folder), message)
     }
 
     pub(super) fn update_all(&self) -> Result<CommandOutput, CommandFailure> {

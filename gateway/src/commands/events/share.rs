@@ -10,7 +10,7 @@ use super::event_id;
 use crate::{
     clock::unix_now,
     commands::{Audited, Command, CommandError, Context, Needs, topic},
-    pipeline::{Candidate, Origin, Outcome, Target, WayOut},
+    pipeline::{Candidate, DeferredSharing, Origin, Outcome, Target, WayOut},
     protocol::{EventId, TopicName},
 };
 
@@ -52,7 +52,8 @@ impl Command for Share {
                 let answer = gateway.store.waiting_answers(Some(id)).await?.pop();
                 let why = format!("{id} is no answer that waits, so --topic NAME is required");
                 let answer = answer.ok_or_else(|| CommandError::invalid(why))?;
-                (Target::Released(answer.sharing.topics), WayOut::PublicTopic)
+                let DeferredSharing { topics, is_trusted, .. } = answer.sharing;
+                (Target::Released { topics, is_trusted }, WayOut::PublicTopic)
             }
         };
         let event =

@@ -20,6 +20,7 @@ use crate::{
     owners::{InboxStatus, OwnerStatus},
     page::Role,
     protocol::PublicKey,
+    relay::Action,
 };
 
 pub const ALL: &[Entry] = &[
@@ -121,6 +122,9 @@ pub struct OwnerAdd {
 pub struct Added {
     npub: String,
     already: bool,
+    /// The access rules keep this key from publishing.
+    #[serde(default)]
+    cannot_write: bool,
 }
 
 impl Command for OwnerAdd {
@@ -128,7 +132,9 @@ impl Command for OwnerAdd {
     type Reply = Added;
 
     async fn run(&self, gateway: &Context) -> Result<Added, CommandError> {
-        Ok(Added { npub: self.key.npub(), already: gateway.running()?.owners.add(self.key).await? })
+        let already = gateway.running()?.owners.add(self.key).await?;
+        let cannot_write = !gateway.moderator()?.access.permits(&self.key, Action::Write);
+        Ok(Added { npub: self.key.npub(), already, cannot_write })
     }
 
     fn audit(&self, reply: Option<&Added>) -> Audited {
@@ -139,8 +145,14 @@ impl Command for OwnerAdd {
         Some(Role::Operator)
     }
 
-    fn text(&self, Added { npub, already }: &Added) -> String {
-        format!("{npub} is {} an owner\n", if *already { "already" } else { "now" })
+    fn text(&self, Added { npub, already, cannot_write }: &Added) -> String {
+        let mut text = format!("{npub} is {} an owner\n", if *already { "already" } else { "now" });
+        if *cannot_write {
+            text += &format!(
+                "this key cannot write here (access.write) until you run `nostr-gateway allow {npub}`\n"
+            );
+        }
+        text
     }
 
     fn advice(&self, Added { npub, .. }: &Added) -> Option<String> {

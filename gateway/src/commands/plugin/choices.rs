@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::forms::{Changed, folder_of, load};
+use super::{
+    forms::{Changed, folder_of, load},
+    settings::compile_cache,
+};
 use crate::{
     commands::{Audited, Command, CommandError, Context, format::joined},
     config::{EditError, toml_file::TomlFile},
@@ -21,7 +24,7 @@ use crate::{
 };
 
 /// Saves choices, if the plugin starts with them. Returns whether its manifest has changed. Blocks.
-pub fn set(folder: &Path, values: &Map<String, Value>) -> Result<bool, EditError> {
+pub fn set(folder: &Path, data_dir: &Path, values: &Map<String, Value>) -> Result<bool, EditError> {
     let (mut toml, mut names) = (TomlFile::open(&folder.join(manifest::FILE_NAME))?, Vec::new());
     for (key, value) in values {
         let known = choices::ALL.iter().find(|(name, path)| name == key || path.join(".") == *key);
@@ -33,8 +36,9 @@ pub fn set(folder: &Path, values: &Map<String, Value>) -> Result<bool, EditError
         EditError::Invalid(format!("cannot set {}: {why}\nnothing was changed", joined(&names)))
     };
     if !Manifest::parse(&toml.text()).map_err(|error| invalid(error.to_string()))?.is_program() {
-        let package =
+        let mut package =
             Package::read(folder).map_err(|error| EditError::Access(error.to_string()))?;
+        package.cache = compile_cache(data_dir);
         package.check_manifest(&toml.text()).map_err(invalid)?;
     }
     choices::mark(folder, &names).map_err(|error| EditError::Access(error.to_string()))?;
@@ -42,14 +46,24 @@ pub fn set(folder: &Path, values: &Map<String, Value>) -> Result<bool, EditError
     Ok(toml.is_changed())
 }
 
-/// Replaces the plugin in a folder by the shipped version, or by its previous one. Returns that version, and what
-/// was kept; `None` if it is up to date. Blocks.
+/// The result of [`change_version`].
+pub struct NewVersion {
+    pub version: String,
+    /// What it has taken over from the installed one.
+    pub kept: Vec<String>,
+    /// The installed settings that the previous version does not take.
+    pub dropped: Vec<String>,
+}
+
+/// Replaces the plugin in a folder by the shipped version, or by its previous one. Returns `None` if it is up to
+/// date. Blocks.
 pub fn change_version(
     folder: &Path,
+    data_dir: &Path,
     id: &str,
     is_update: bool,
     granted: &Grants,
-) -> Result<Option<(String, Vec<String>)>, InstallError> {
+) -> Result<Option<NewVersion>, InstallError> {
     let mut package = if is_update {
         Package::shipped(Path::new(id)).map_err(|_| InstallError::NotShipped(id.to_owned()))
     } else {
@@ -66,17 +80,25 @@ pub fn change_version(
             listed(&missing)
         )));
     }
+    package.cache = compile_cache(data_dir);
+    let own_manifest = package.text().to_owned();
     let kept = package.inherit(folder, true)?;
-    let checked =
-        if package.manifest.is_program() { package.check_program() } else { package.check() };
-    checked.map_err(|error| match error {
+    let checked = if package.manifest.is_program() {
+        package.check_program().map(|()| Vec::new())
+    } else {
+        match package.check() {
+            Err(_) if !is_update => package.keep_fitting_settings(&own_manifest),
+            checked => checked.map(|()| Vec::new()),
+        }
+    };
+    let dropped = checked.map_err(|error| match error {
         InstallError::Broken(why) if !kept.is_empty() => InstallError::Broken(format!(
             "{why}\nthe installed version stays; change that setting with `plugin config {id}`"
         )),
         error => error,
     })?;
     package.install(&folder.parent().map(PathBuf::from).unwrap_or_default(), true)?;
-    Ok(Some((package.manifest.version, kept)))
+    Ok(Some(NewVersion { version: package.manifest.version, kept, dropped }))
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -92,9 +114,10 @@ impl Command for PluginSet {
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
         let (plugins, Self { id, set: values }) = (gateway.core()?.plugins.clone(), self.clone());
+        let data_dir = gateway.data_dir.clone();
         tasks::blocking(move || {
             let folder = folder_of(&plugins, &id)?;
-            let changed = set(&folder, &values)?;
+            let changed = set(&folder, &data_dir, &values)?;
             Ok(Changed { state: load(&plugins, &id, &folder)?, id, changed })
         })
         .await?
@@ -132,7 +155,7 @@ impl<const UPDATE: bool> Command for ChangeVersion<UPDATE> {
                 ));
             }
             let granted = Grants::read(&data_dir).map_err(CommandError::failed)?;
-            let changed = change_version(&folder, &id, UPDATE, &granted)
+            let changed = change_version(&folder, &data_dir, &id, UPDATE, &granted)
                 .map_err(CommandError::failed)?
                 .is_some();
             Ok(Changed { state: load(&plugins, &id, &folder)?, id, changed })

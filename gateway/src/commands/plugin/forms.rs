@@ -9,7 +9,8 @@ use serde_json::{Map, Value, json};
 
 use super::{
     rescan,
-    settings::{Settings, SettingsFile, field_schema},
+    secrets::is_secret,
+    settings::{Settings, SettingsFile},
     unknown,
 };
 use crate::{
@@ -28,10 +29,6 @@ use crate::{
     },
     tasks,
 };
-
-/// Parts of names whose texts are withheld, because few schemas mark their secrets.
-const SECRET_NAMES: [&str; 7] =
-    ["credential", "key", "passphrase", "password", "salt", "secret", "token"];
 
 /// Blocks.
 pub(super) fn folder_of(plugins: &PluginChain, id: &str) -> Result<PathBuf, CommandError> {
@@ -66,27 +63,6 @@ impl Form {
             }
         }
         Self { id, editable: !schema.is_null(), schema, values: shown, hidden }
-    }
-}
-
-/// Whether the value, or a part of it, may be secret.
-fn is_secret(name: &str, schema: &Value, value: &Value) -> bool {
-    let mut alternatives = schema["anyOf"].as_array().into_iter().flatten();
-    if schema["writeOnly"] == true || alternatives.any(|schema| is_secret(name, schema, value)) {
-        return true;
-    }
-    match value {
-        Value::String(text) => {
-            let name = name.to_lowercase().replace("pubkey", "").replace("keyword", "");
-            text.to_lowercase().contains("nsec1")
-                || schema["format"] != "public-key"
-                    && SECRET_NAMES.iter().any(|part| name.contains(part))
-        }
-        Value::Array(list) => list.iter().any(|entry| is_secret(name, &schema["items"], entry)),
-        Value::Object(table) => table.iter().any(|(key, value)| {
-            is_secret(&format!("{name}.{key}"), field_schema(schema, key), value)
-        }),
-        _ => false,
     }
 }
 
@@ -164,6 +140,7 @@ impl Command for PluginConfigure {
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
         let (plugins, Self { id, set, unset }) = (gateway.core()?.plugins.clone(), self.clone());
+        let data_dir = gateway.data_dir.clone();
         let configure = move || -> Result<Changed, CommandError> {
             let folder = folder_of(&plugins, &id)?;
             let schema =
@@ -173,7 +150,7 @@ impl Command for PluginConfigure {
                 return Err(CommandError::refused(why));
             }
             require_described(&schema, &Vec::from_iter(unset.iter().chain(set.keys())))?;
-            let mut file = SettingsFile::open(&folder)?;
+            let mut file = SettingsFile::open(&folder, &data_dir)?;
             for key in &unset {
                 file.set(&[key.as_str()], None)?;
             }

@@ -3,6 +3,7 @@
 pub mod choices;
 pub mod forms;
 mod log;
+pub mod secrets;
 pub mod settings;
 mod text;
 

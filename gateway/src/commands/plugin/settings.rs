@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::{
     config::{EditError, toml_file::TomlFile},
+    plugins::CompileCache,
     plugins::package::{
         install::Package,
         manifest::{self, Manifest},
@@ -43,6 +44,18 @@ impl Settings {
     }
 }
 
+/// The gateway's cache of compiled plugins. Another user, such as root beside the service, has one of their own.
+pub fn compile_cache(data_dir: &Path) -> Option<CompileCache> {
+    if !data_dir.exists() {
+        return None;
+    }
+    let of_user = || {
+        let dir = directories::BaseDirs::new()?.cache_dir().join("nostr-gateway");
+        std::fs::create_dir_all(&dir).and_then(|()| CompileCache::open_own(&dir)).ok()
+    };
+    CompileCache::open_own(data_dir).ok().or_else(of_user)
+}
+
 /// The schema of a key in a table; null if it is not described.
 pub fn field_schema<'s>(table: &'s Value, key: &str) -> &'s Value {
     table["properties"].get(key).unwrap_or(&table["additionalProperties"])
@@ -59,15 +72,16 @@ impl SettingsFile {
     ///
     /// # Errors
     /// When the plugin is unreadable, or a program.
-    pub fn open(folder: &Path) -> Result<Self, EditError> {
+    pub fn open(folder: &Path, data_dir: &Path) -> Result<Self, EditError> {
         let toml = TomlFile::open(&folder.join(manifest::FILE_NAME))?;
         if read_manifest(folder)?.is_program() {
             return Err(EditError::Invalid(
                 "it is a program, and those have no settings".to_owned(),
             ));
         }
-        let package =
+        let mut package =
             Package::read(folder).map_err(|error| EditError::Access(error.to_string()))?;
+        package.cache = compile_cache(data_dir);
         Ok(Self { toml, package })
     }
 
@@ -87,7 +101,7 @@ impl SettingsFile {
     }
 
     /// Writes the changes, if the schema allows them and the plugin starts with them. Returns whether there
-    /// were any. Blocks while compiling.
+    /// were any. Blocks.
     ///
     /// # Errors
     /// When it does not start, or the file cannot be written.

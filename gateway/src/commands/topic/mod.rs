@@ -17,7 +17,7 @@ use serde_json::json;
 
 pub use join::{TopicCreate, TopicJoin};
 pub use members::{TopicConfirm, TopicMembers, TopicRemove};
-pub use moderators::TopicModerators;
+pub use moderators::{TopicModerators, all_moderators};
 pub use private::{
     TopicAllow, TopicDisallow, TopicExportAdmin, TopicImportAdmin, TopicInvite, TopicRotate,
 };

@@ -29,6 +29,7 @@ use crate::{
         },
     },
     protocol::{PublicKey, TopicName, suggested_moderators::MAX_SUGGESTED},
+    relay::Action,
     tasks,
 };
 
@@ -59,6 +60,14 @@ async fn read(gateway: &Context, name: &TopicName) -> Result<Vec<PublicKey>, Com
         keys(Settings::read(&folder)?.values[SETTING].get(name.as_str()).cloned())
     };
     tasks::blocking(read).await?
+}
+
+/// The moderators of all topics, by the settings in a plugins folder. Blocks.
+pub fn all_moderators(dir: &Path) -> Vec<PublicKey> {
+    let settings = folder(dir).and_then(|folder| Settings::read(&folder).ok());
+    let topics = settings.as_ref().and_then(|settings| settings.values[SETTING].as_object());
+    let lists = topics.into_iter().flat_map(|topics| topics.values());
+    lists.flat_map(|list| keys(Some(list.clone())).unwrap_or_default()).collect()
 }
 
 /// The moderators that were chosen for a topic. Invalid settings have none; `topic moderators` says why.
@@ -110,6 +119,9 @@ pub struct Moderators {
     /// Why their moderation has no effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
+    /// The moderators whom the access rules keep from publishing here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    cannot_write: Vec<PublicKey>,
 }
 
 impl TopicModerators {
@@ -145,7 +157,7 @@ impl TopicModerators {
                     folder
                 }
             };
-            let changed = command.save(&folder)?;
+            let changed = command.save(&folder, &data_dir)?;
             if !command.add.is_empty() {
                 enable(&[])?;
             }
@@ -158,8 +170,9 @@ impl TopicModerators {
     }
 
     /// Returns whether the moderators changed. Blocks.
-    fn save(&self, folder: &Path) -> Result<bool, CommandError> {
-        let (mut file, path) = (SettingsFile::open(folder)?, [SETTING, self.name.as_str()]);
+    fn save(&self, folder: &Path, data_dir: &Path) -> Result<bool, CommandError> {
+        let (mut file, path) =
+            (SettingsFile::open(folder, data_dir)?, [SETTING, self.name.as_str()]);
         let (before, mut after) = (keys(file.get(&path))?, Vec::new());
         for key in before.iter().chain(&self.add) {
             if !after.contains(key) && !self.remove.contains(key) {
@@ -195,7 +208,10 @@ impl Command for TopicModerators {
                     || summary.update.is_some()
             })
             .map(|summary| format!("the plugin {PLUGIN} is {}", plugin::state(&summary)));
-        Ok(Moderators { name: self.name.clone(), moderators, changed, problem })
+        let access = &gateway.moderator()?.access;
+        let cannot_write =
+            moderators.iter().filter(|key| !access.permits(key, Action::Write)).copied().collect();
+        Ok(Moderators { name: self.name.clone(), moderators, changed, problem, cannot_write })
     }
 
     fn audit(&self, reply: Option<&Moderators>) -> Audited {
@@ -206,13 +222,21 @@ impl Command for TopicModerators {
         Some(Role::Operator)
     }
 
-    fn text(&self, Moderators { name, moderators, problem, .. }: &Moderators) -> String {
+    fn text(
+        &self,
+        Moderators { name, moderators, problem, cannot_write, .. }: &Moderators,
+    ) -> String {
         if moderators.is_empty() {
             return format!("{name} has no moderators here; choose one with --add npub1…\n");
         }
         let effect = problem.as_deref().unwrap_or(
             "what they report or publicly mute is hidden here; encrypted mutes cannot be seen",
         );
-        format!("moderators of {name}:\n{}{effect}\n", npubs(moderators))
+        let mut text = format!("moderators of {name}:\n{}{effect}\n", npubs(moderators));
+        if !cannot_write.is_empty() {
+            text += "these cannot write here (access.write) until you `allow` them:\n";
+            text += &npubs(cannot_write);
+        }
+        text
     }
 }

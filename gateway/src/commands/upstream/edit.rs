@@ -65,6 +65,10 @@ pub struct UpstreamAdd {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     context: bool,
+    /// Refuse what plugins hide on arrival, so that other members of the topic do not get it
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    drop_hidden: bool,
     /// Authenticate with the gateway's key (NIP-42)
     #[arg(long)]
     #[serde(default)]
@@ -157,6 +161,7 @@ impl UpstreamAdd {
         keys.extend((filter != Filter::default()).then(|| ("filter", json!(filter))));
         keys.extend(self.history.map(|history| ("history", json!(history))));
         keys.extend(self.context.then_some(("context", json!(true))));
+        keys.extend(self.drop_hidden.then_some(("drop_hidden", json!(true))));
         keys.extend(self.auth.then_some(("auth", json!(true))));
         file.add_stream(&name, &keys)?;
         if let Some(problem) = relay.problem.as_deref().filter(|_| !self.force) {

@@ -28,7 +28,7 @@ pub const ALL: &[Entry] = &[
     entry::<UpstreamResume>("`name`"),
     entry::<UpstreamRemove>("`name`"),
     entry::<UpstreamAdd>(
-        "`url` [`topics`, `follow`, `direction`, `name`, `history`, `kinds` or `filter`, `context`: true, `auth`: true, `force`: true]",
+        "`url` [`topics`, `follow`, `direction`, `name`, `history`, `kinds` or `filter`, `context`: true, `drop_hidden`: true, `auth`: true, `force`: true]",
     ),
     entry::<UpstreamTry>("those of `upstream_add`; only tries the relay"),
 ];

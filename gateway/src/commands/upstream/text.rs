@@ -130,6 +130,11 @@ fn relay_lines(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> St
         let what = format!("returned only part of the events of one second, last {last}");
         rows.push(("incomplete", what));
     }
+    if backfill.waiting > 0 {
+        let text =
+            format!("{} for the checks of plugins; many pause the backfill", backfill.waiting);
+        rows.push(("waiting", text));
+    }
     rows.extend(backfill.trouble.clone().map(|problem| ("problem", problem)));
     if let Some(context) = &down.context {
         let state = match (context.complete && down.state == RelayState::Live, context.polling) {

@@ -67,6 +67,7 @@ declare namespace Reply {
 	}
 	type Added = {
 		already: boolean;
+		cannot_write: boolean;
 		npub: string;
 	};
 	type Agreement = {
@@ -111,6 +112,7 @@ declare namespace Reply {
 		parts: number;
 		reached: number | null;
 		trouble: string | null;
+		waiting: number;
 		way: string | null;
 		withheld: number;
 	};
@@ -447,6 +449,7 @@ declare namespace Reply {
 		took_ms: number;
 	};
 	type Moderators = {
+		cannot_write?: Array<PublicKey>;
 		changed: boolean;
 		moderators: Array<PublicKey>;
 		name: TopicName;
@@ -621,7 +624,7 @@ declare namespace Reply {
 		since: number;
 		subject: string;
 	};
-	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
+	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
 	type PublicKey = string;
 	type PublishState = "sending" | "away" | "idle" | "slower" | "paused" | "waiting";
 	type PublishStatus = {

@@ -17,7 +17,10 @@ use tokio::{
 };
 
 use super::{BackgroundWork, Work, on_own_thread};
-use crate::wasm::{bindings::nostr_gateway::plugin::log::Level, capabilities::downloads::path};
+use crate::{
+    job_queue::with_jitter,
+    wasm::{bindings::nostr_gateway::plugin::log::Level, capabilities::downloads::path},
+};
 
 const INTERVAL_S: u64 = 3_600;
 /// After a failed request. It doubles up to the interval.
@@ -46,6 +49,8 @@ impl Work {
             let (body, fetched_at) = (self.plugin.download(url).await, Instant::now());
             let pause_s = if body.is_ok() { interval_s } else { retry_s.min(interval_s) };
             retry_s = if body.is_ok() { RETRY_S } else { pause_s * 2 };
+            let pause = Duration::from_secs(pause_s);
+            let pause = if body.is_ok() { pause } else { with_jitter(pause) };
             let (work, url, turn) = (self.clone(), url.to_owned(), turn.lock().await);
             let apply = move || work.apply(&url, &body.map_err(|error| error.to_string())?);
             match on_own_thread(apply).await.flatten() {
@@ -62,7 +67,7 @@ impl Work {
                 ),
             }
             drop(turn);
-            sleep_until(fetched_at + Duration::from_secs(pause_s)).await;
+            sleep_until(fetched_at + pause).await;
         }
     }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::{Background, BackgroundWork, Work, on_own_thread};
 use crate::{
-    job_queue::JobQueue,
+    job_queue::{JobQueue, RunEnd},
     recent::JOB_TIME,
     sanitize::one_line,
     wasm::{capabilities::jobs::JobCall, instance::Instance},
@@ -40,56 +40,92 @@ impl Work {
             MAX_RUNNING,
             |job| async move {
                 // The store logs why it fails.
-                queue.finish(&job, self.run_job(queue, &job, idle).await.unwrap_or(true));
+                let end = self.run_job(queue, &job, idle).await;
+                queue.finish(&job, end.unwrap_or(RunEnd::Undecided));
             },
         );
         tokio::join!(timer, jobs.boxed());
     }
 
-    /// Returns whether events that it got are still waiting.
-    async fn run_job(&self, queue: &JobQueue, job: &str, idle: &Idle) -> Result<bool, StoreError> {
-        let Background { ingest, store, .. } = &self.gateway;
-        let waiting = store.waiting_for(&queue.name, job).await?;
-        let mut verdicts = self.call(Some(job.to_owned()), &waiting, idle).await.verdicts;
+    async fn run_job(
+        &self,
+        queue: &JobQueue,
+        job: &str,
+        idle: &Idle,
+    ) -> Result<RunEnd, StoreError> {
+        let waiting = self.waiting_for(queue, job).await?;
+        let JobCall { mut verdicts, is_rate_limited, .. } =
+            self.call(Some(job.to_owned()), &waiting, idle).await;
         if waiting.is_empty() {
-            return Ok(false);
+            return Ok(RunEnd::Done);
         }
-        let end = |PendingReview { event, origin, placement, received_at, .. }: &PendingReview,
-                   verdict| {
-            if let JobVerdict::Reject(reason) = &verdict {
-                let origin = &Origin::of_log_name(origin);
-                let context = Context {
-                    direction: Direction::In,
-                    origin,
-                    topics: &placement.topics,
-                    received_at: *received_at,
-                };
-                self.entry.record("reject", reason.to_string(), event, &context);
-            }
-            ingest.end_wait(&**store, event.id, &queue.name, verdict)
-        };
-        try_join_all(Vec::from_iter(
-            waiting.iter().filter_map(|held| Some(end(held, verdicts.remove(&held.event.id)?))),
-        ))
-        .await?;
+        let decided = waiting.iter().filter_map(|held| {
+            Some(self.end_wait(queue, job, held, verdicts.remove(&held.event.id)?))
+        });
+        try_join_all(Vec::from_iter(decided)).await?;
 
-        let (mut is_awaited, left) = (false, store.waiting_for(&queue.name, job).await?);
-        for held in
-            left.iter().filter(|held| waiting.iter().any(|old| old.event.id == held.event.id))
-        {
-            is_awaited = true;
-            if store.running_since(held.received_at).await? > MAX_WAIT_S {
-                end(
-                    held,
-                    JobVerdict::Reject(Reason::blocked("its check did not end within a day")),
-                )
-                .await?;
+        let left = self.waiting_for(queue, job).await?;
+        let was_given =
+            |held: &&PendingReview| waiting.iter().any(|old| old.event.id == held.event.id);
+        let undecided = Vec::from_iter(left.iter().filter(was_given));
+        if undecided.is_empty() {
+            if !left.is_empty() {
+                queue.push(job.to_owned());
+            }
+            return Ok(RunEnd::Done);
+        }
+        if is_rate_limited {
+            return Ok(RunEnd::RateLimited);
+        }
+        for held in undecided {
+            if self.gateway.store.running_since(held.received_at).await? > MAX_WAIT_S {
+                // As an error, so that the event is fetched again.
+                let reason = Reason::error("its check did not end within a day");
+                self.end_wait(queue, job, held, JobVerdict::Reject(reason)).await?;
             }
         }
-        if !is_awaited && !left.is_empty() {
-            queue.push(job.to_owned());
+        Ok(RunEnd::Undecided)
+    }
+
+    async fn waiting_for(
+        &self,
+        queue: &JobQueue,
+        job: &str,
+    ) -> Result<Vec<PendingReview>, StoreError> {
+        if self.entry.is_dry_run() {
+            return Ok(queue.shadow.of(job));
         }
-        Ok(is_awaited)
+        self.gateway.store.waiting_for(&queue.name, job).await
+    }
+
+    async fn end_wait(
+        &self,
+        queue: &JobQueue,
+        job: &str,
+        PendingReview { event, origin, placement, received_at, .. }: &PendingReview,
+        verdict: JobVerdict,
+    ) -> Result<(), StoreError> {
+        let context = Context {
+            direction: Direction::In,
+            origin: &Origin::of_log_name(origin),
+            topics: &placement.topics,
+            received_at: *received_at,
+        };
+        match &verdict {
+            JobVerdict::Reject(reason) => {
+                self.entry.record("reject", reason.to_string(), event, &context)
+            }
+            _ if self.entry.is_dry_run() => {
+                self.entry.record("release", String::new(), event, &context)
+            }
+            _ => {}
+        }
+        if self.entry.is_dry_run() {
+            queue.shadow.remove(job, event.id);
+            return Ok(());
+        }
+        let Background { ingest, store, .. } = &self.gateway;
+        ingest.end_wait(&**store, event.id, &queue.name, verdict).await
     }
 
     async fn call(&self, job: Option<String>, waiting: &[PendingReview], idle: &Idle) -> JobCall {
@@ -119,7 +155,11 @@ impl Work {
             Err(why) => self.record_failure(work, format!("{what} failed: {why}")),
         }
         let (shared, id) = (&self.gateway.shared, &self.entry.id);
-        call.retries.drain(..).for_each(|filter| shared.request_retry(id, Some(filter)));
+        for filter in std::mem::take(&mut call.retries) {
+            shared.request_retry(id, Some(filter.clone()));
+            // The store logs why it fails.
+            let _ = self.gateway.store.retry_stream_refusals(id.clone(), filter).await;
+        }
         if let Some(state) = self.entry.hiding().filter(|_| !call.selections.is_empty()) {
             state.raise_revision();
             shared.requests.push(id, std::mem::take(&mut call.selections));

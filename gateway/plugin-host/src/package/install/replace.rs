@@ -31,7 +31,8 @@ impl Package {
         let Some(record) = Record::read(&folder) else {
             // Its settings may be the operator's.
             let package = Self::read(&folder)?;
-            return Ok(Self { record: Record { config: None, ..package.record }, ..package });
+            let record = Record { config: None, ..package.record };
+            return Ok(Self { record, is_previous: true, ..package });
         };
         let (text, manifest) = read_manifest(&folder.join(manifest::FILE_NAME))?;
         let package = if manifest.is_program() {
@@ -44,7 +45,7 @@ impl Package {
         let paths = record.files.keys().map(Path::new).filter(|path| folder.join(path).exists());
         let files = paths.map(|path| Packed::read(&folder, path)).collect::<io::Result<_>>();
         let files = files.map_err(|error| InstallError::Files { path: folder.clone(), error })?;
-        Ok(Self { record, files, folder, ..package })
+        Ok(Self { record, files, folder, is_previous: true, ..package })
     }
 
     /// Takes over the operator's choices from the version in this folder. Returns those that make a difference.
@@ -81,9 +82,14 @@ impl Package {
                 let chosen = chosen
                     .and_then(Item::as_value)
                     .map(|chosen| value(chosen.clone().decorated(" ", "")));
-                *path.iter().fold(new.as_item_mut(), |table, key| &mut table[key]) =
+                let mut changed = new.clone();
+                *path.iter().fold(changed.as_item_mut(), |table, key| &mut table[key]) =
                     chosen.unwrap_or_default();
-                kept.push((*name).to_owned());
+                // An earlier version may not know the choice, as with a timer that only the later one has.
+                if !self.is_previous || Manifest::parse(&changed.to_string()).is_ok() {
+                    new = changed;
+                    kept.push((*name).to_owned());
+                }
             }
         }
         self.set_text(new.to_string())?;
@@ -173,7 +179,7 @@ impl Package {
         Ok(())
     }
 
-    fn set_text(&mut self, text: String) -> Result<(), InstallError> {
+    pub(super) fn set_text(&mut self, text: String) -> Result<(), InstallError> {
         self.manifest =
             Manifest::parse(&text).map_err(|error| InstallError::Unfit(error.to_string()))?;
         self.text = text;

@@ -1,13 +1,17 @@
-//! Capability `facts`: the class of the author, the owners, and the neighbor or client.
+//! Capability `facts`: the class and admission of the author, the owners, and the neighbor or client.
 
 use std::sync::Arc;
 
 use nostr_gateway_pipeline::{PeerId, viewer::ClientHeaders};
-use nostr_gateway_protocol::PublicKey;
+use nostr_gateway_protocol::{Event, PublicKey, VerifiedEvent};
+use serde_json::json;
 use wasmtime::component::HasSelf;
 
 use super::{Capability, Host};
-use crate::wasm::bindings::nostr_gateway::plugin::facts::{self, AuthorClass};
+use crate::wasm::bindings::nostr_gateway::plugin::{
+    facts::{self, Admission, AuthorClass},
+    types::EventResult,
+};
 
 impl Capability {
     pub const FACTS: Self = Self {
@@ -25,13 +29,26 @@ impl Capability {
 #[derive(Clone, Default)]
 pub struct Facts {
     pub author: Option<PublicKey>,
+    /// The authenticated keys of the client that sends a gift wrap, whose own key is random.
+    pub wrap_senders: Vec<PublicKey>,
     pub neighbor: Option<PeerId>,
     pub is_stored: bool,
     pub is_outgoing: bool,
+    /// A member or guest has written it in a private topic.
+    pub is_written_inside: bool,
     pub headers: Option<Arc<ClientHeaders>>,
 }
 
 impl Host {
+    fn admission_of_key(&self, key: &PublicKey) -> Option<Admission> {
+        let authors = self.shared.budgets.authors();
+        // Neighbors learn the keys of moderators, too.
+        if authors.is_named(key) {
+            return Some(Admission::Moderator);
+        }
+        (authors.is_listed(key) && !self.shared.is_public_only).then_some(Admission::Listed)
+    }
+
     /// Sets what the current call is about.
     pub fn describe(&mut self, mut facts: Facts) {
         if self.shared.is_public_only {
@@ -46,10 +63,31 @@ impl Host {
 impl facts::Host for Host {
     fn class_of_author(&mut self) -> AuthorClass {
         match &self.facts.author {
+            _ if self.shared.is_public_only => AuthorClass::Stranger,
             Some(key) if self.shared.owners.contains(key) => AuthorClass::Kept,
             Some(key) if self.shared.budgets.authors().is_known(key) => AuthorClass::Known,
             _ => AuthorClass::Stranger,
         }
+    }
+
+    fn admission_of_author(&mut self) -> Option<Admission> {
+        let Facts { author, wrap_senders, is_written_inside, .. } = &self.facts;
+        let by_key = author.iter().chain(wrap_senders).find_map(|key| self.admission_of_key(key));
+        let is_inside = *is_written_inside && !self.shared.is_public_only;
+        by_key.or(is_inside.then_some(Admission::PrivateTopic))
+    }
+
+    fn admission_of(&mut self, pubkey: String) -> Option<Admission> {
+        self.admission_of_key(&PublicKey::parse(&pubkey)?)
+    }
+
+    fn is_signed(&mut self, event: EventResult) -> bool {
+        let EventResult { id, pubkey, created_at, kind, tags, content, sig } = event;
+        let json = json!({
+            "id": id, "pubkey": pubkey, "created_at": created_at, "kind": kind, "tags": tags,
+            "content": content, "sig": sig,
+        });
+        Event::parse(&json.to_string()).is_ok_and(|event| VerifiedEvent::verify(event).is_ok())
     }
 
     fn owners(&mut self) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Capability `http`: which requests a job may send, and how many.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::http::{Addresses, HttpError, HttpRequest, HttpResponse, parse_url};
 use nostr_gateway_sys::clock;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use url::Url;
 use wasmtime::component::HasSelf;
 
-use super::{Capability, Host};
+use super::{Capability, Host, Shared};
 use crate::wasm::{
     bindings::nostr_gateway::plugin::http::{self, Error, Request, Response},
     wasi,
@@ -48,18 +48,42 @@ pub(super) fn normal_host(text: &str) -> Option<String> {
 
 /// Returns the addresses that a URL may lead to, and the interval for its domain.
 fn permit(granted: &[Capability], url: &Url) -> Result<(Addresses, Duration), HttpError> {
-    let (host, port) =
-        (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
-    let mut named = granted.iter().filter_map(|capability| capability.host.as_deref());
-    if named.any(|named| named == url.authority() || named == format!("{host}:{port}")) {
-        // The owner of a domain could point it at this network.
-        let is_domain = url.domain().is_some_and(|name| name.contains('.'));
-        return Ok((if is_domain { Addresses::Public } else { Addresses::Any }, NAMED_INTERVAL));
+    let is_named = is_granted_for(&Capability::HTTP, granted, url);
+    if !is_named && !granted.contains(&Capability::HTTP) {
+        return Err(HttpError::Denied(format!("http:{} is not granted", url.authority())));
     }
-    if granted.contains(&Capability::HTTP) {
-        return Ok((Addresses::Public, INTERVAL));
+    // The owner of a domain could point it at this network.
+    let is_domain = url.domain().is_some_and(|name| name.contains('.'));
+    let may_be_private =
+        is_named && !is_domain || is_granted_for(&Capability::PRIVATE_ADDRESS, granted, url);
+    let addresses = if may_be_private { Addresses::Any } else { Addresses::Public };
+    Ok((addresses, if is_named { NAMED_INTERVAL } else { INTERVAL }))
+}
+
+/// Whether a capability is granted with the host of this URL.
+fn is_granted_for(capability: &Capability, granted: &[Capability], url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    let with_port = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
+    let grants = granted.iter().filter(|grant| grant.name == capability.name);
+    let mut hosts = grants.filter_map(|grant| grant.host.as_deref());
+    hosts.any(|named| named == url.authority() || named == with_port)
+}
+
+impl Shared {
+    /// Whether a grant or a setting names this host. Strangers choose the others, and must not be able to put
+    /// advice into the list of problems.
+    fn is_named_by_operator(&self, host: &str) -> bool {
+        let is_in_setting = |json: &String| {
+            let mut texts = json.split('"').flat_map(|text| text.split('/'));
+            texts.any(|text| text.eq_ignore_ascii_case(host))
+        };
+        let is_in_grant = |grant: &Capability| {
+            grant.host.as_deref().is_some_and(|named| {
+                [host, &format!("{host}:443"), &format!("{host}:80")].contains(&named)
+            })
+        };
+        self.granted.iter().any(is_in_grant) || self.config.values().any(is_in_setting)
     }
-    Err(HttpError::Denied(format!("http:{} is not granted", url.authority())))
 }
 
 /// A host without its subdomains, which cost nothing. Suffixes like `co.uk` are recognized by their form.
@@ -101,7 +125,8 @@ impl http::Host for Host {
             return Ok(Err(Error::Denied("HTTP works only in a job or the timer".to_owned())));
         }
         let (Request { method, url, headers, body, follow_redirects }, shared) =
-            (request, &self.shared);
+            (request, Arc::clone(&self.shared));
+        let host = parse_url(&url).map(|url| url.authority().to_owned()).unwrap_or_default();
         let sending = async {
             let get = HttpRequest::get(parse_url(&url)?, MAX_BYTES, TIMEOUT);
             let request =
@@ -116,9 +141,21 @@ impl http::Host for Host {
             request.send(&*shared.http, permit).await
         };
         Ok(match wasi::wait(self.interruption(), sending)? {
-            Ok(HttpResponse { status, headers, body }) => Ok(Response { status, headers, body }),
+            Ok(HttpResponse { status, headers, body }) => {
+                shared.private_hosts.lock().remove(&host);
+                Ok(Response { status, headers, body })
+            }
+            Err(HttpError::PrivateAddress(host)) => {
+                if shared.is_named_by_operator(&host) {
+                    shared.private_hosts.lock().insert(host.clone());
+                }
+                Err(Error::Denied(HttpError::PrivateAddress(host).to_string()))
+            }
             Err(HttpError::Denied(why)) => Err(Error::Denied(why)),
-            Err(HttpError::RateLimited(why)) => Err(Error::RateLimited(why)),
+            Err(HttpError::RateLimited(why)) => {
+                self.job.iter_mut().for_each(|job| job.is_rate_limited = true);
+                Err(Error::RateLimited(why))
+            }
             Err(HttpError::Failed(why)) => Err(Error::Failed(why)),
         })
     }
@@ -145,13 +182,23 @@ mod tests {
             ("http:[::1]:81", "http://[::1]:81/", Some(Any)),
             ("http:wallet:5000", "http://wallet:5000/", Some(Any)),
             ("kv", "https://example.org/", None),
+            ("http,private-address:example.org", "https://example.org/", Some(Any)),
+            ("http,private-address:example.org", "https://example.org:81/", Some(Public)),
+            ("http,private-address:example.org", "https://a.example.org/", Some(Public)),
+            ("private-address:example.org", "https://example.org/", None),
         ] {
-            let permitted = permit(&[Capability::parse(grant).unwrap()], &url.parse().unwrap());
+            let granted = Vec::from_iter(grant.split(',').filter_map(Capability::parse));
+            let permitted = permit(&granted, &url.parse().unwrap());
             assert_eq!(permitted.ok().map(|(addresses, _)| addresses), wanted, "{grant} {url}");
         }
-        for grant in
-            ["http:", "http://example.org", "http:*.example.org", "http:a@example.org", "kv:a"]
-        {
+        for grant in [
+            "http:",
+            "http://example.org",
+            "http:*.example.org",
+            "http:a@example.org",
+            "kv:a",
+            "private-address",
+        ] {
             assert_eq!(Capability::parse(grant), None);
         }
     }

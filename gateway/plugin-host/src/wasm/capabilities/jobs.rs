@@ -46,6 +46,8 @@ pub struct JobCall {
     /// The refused and the stored events to evaluate again.
     pub retries: Vec<Filter>,
     pub selections: Vec<Selection>,
+    /// The gateway's own rate limit has kept a request back.
+    pub is_rate_limited: bool,
 }
 
 impl Host {

@@ -111,6 +111,10 @@ impl log::Host for Host {
         }
         self.shared.log.write(level, &message);
     }
+
+    fn report_problem(&mut self, message: String) {
+        self.problem = Some(one_line(&message, LINE_BYTES));
+    }
 }
 
 #[cfg(test)]

@@ -15,10 +15,14 @@ mod lookup;
 pub mod public_lookup;
 
 use std::path::{Path, PathBuf};
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use arc_swap::ArcSwap;
-use nostr_gateway_pipeline::{Budgets, Lookup, Owners, StoreError};
+use nostr_gateway_pipeline::{Budgets, Lookup, Owners, PrivateTopics, StoreError};
 use nostr_gateway_pipeline::{PUBLIC_DATA, http::HttpClient};
 use nostr_gateway_protocol::PublicKey;
 use parking_lot::Mutex;
@@ -47,7 +51,7 @@ pub struct Capability {
     pub needs_grant: bool,
     /// It gives the same results on every gateway, so rotation policies may have it.
     pub is_pure: bool,
-    /// Of `http:HOST`, perhaps with a port.
+    /// Of `http:HOST` and `private-address:HOST`, perhaps with a port.
     pub host: Option<String>,
     /// Adds its functions to its interface.
     pub(super) link: Option<Link>,
@@ -78,6 +82,8 @@ impl Capability {
     pub const QUERIES: Self = Self::permission("queries");
     /// Get private and local data in spite of `http`.
     pub const PRIVATE_DATA: Self = Self::permission("private-data");
+    /// Let one host have a private address. It exists only with that host.
+    pub const PRIVATE_ADDRESS: Self = Self::permission("private-address");
 
     const fn permission(name: &'static str) -> Self {
         Self { name, needs_grant: true, is_pure: false, host: None, link: None }
@@ -94,10 +100,12 @@ impl Capability {
     }
 
     pub fn parse(name: &str) -> Option<Self> {
-        match name.strip_prefix("http:") {
-            Some(host) => Some(Self { host: Some(http::normal_host(host)?), ..Self::HTTP }),
-            None => Self::ALL.iter().find(|known| known.name == name).cloned(),
-        }
+        let Some((name, host)) = name.split_once(':') else {
+            return Self::ALL.iter().find(|known| known.name == name).cloned();
+        };
+        let known =
+            [Self::HTTP, Self::PRIVATE_ADDRESS].into_iter().find(|known| known.name == name)?;
+        Some(Self { host: Some(http::normal_host(host)?), ..known })
     }
 }
 
@@ -123,6 +131,11 @@ pub struct Shared {
     pub named: Option<Arc<Mutex<Vec<PublicKey>>>>,
     pub owners: Owners,
     budgets: Budgets,
+    pub private: PrivateTopics,
+    /// What the last `init` has reported.
+    pub problem: Arc<Mutex<Option<String>>>,
+    /// Hosts that the operator has named, and whose last request was denied for a private address.
+    pub private_hosts: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl Shared {
@@ -138,7 +151,7 @@ impl Shared {
         let (mut services, mut name) = (services.clone(), manifest.id.clone());
         if is_public_only {
             services.lookup = Arc::new(public_lookup::PublicLookup(services.lookup));
-            (services.owners, services.budgets) = Default::default();
+            services.owners = Owners::default();
             name += PUBLIC_DATA;
         }
         // A link could lead anywhere.
@@ -162,6 +175,9 @@ impl Shared {
             data_folder: Some(folder.join("data")).filter(is_folder),
             owners: services.owners,
             budgets: services.budgets,
+            private: services.private,
+            problem: Arc::default(),
+            private_hosts: Arc::default(),
             http: services.http,
             http_rates: services.http_rates,
             is_public_only,
@@ -187,6 +203,8 @@ pub struct Host {
     pub hiding: HidingCalls,
     /// An exception that an interpreter has logged in this call. Its trap does not say what went wrong.
     pub uncaught: Option<CallError>,
+    /// What the plugin has reported. It counts only in `init`.
+    pub problem: Option<String>,
     /// Created at its first use.
     pub wasi: Option<Box<Wasi>>,
     /// The downloads with which the instance has started.

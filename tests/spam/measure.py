@@ -2,12 +2,13 @@
 """Measures the plugin `spam` on labelled texts: runs all of them, and counts the second half.
 
 The data is Blake Jakopovic's spam_202302101016_testing.csv (MIT), from commit 6a5e8602 of
-github.com/blakejakopovic/nostr-spam-detection. Authors and times depend only on the row number, and no
-author has a profile. `plugin test` gives the verdicts on arrival, without copies that are hidden later.
+github.com/blakejakopovic/nostr-spam-detection. Authors and times depend only on the row number. Either no
+author has a profile, or each has one that is dated a year back. `plugin test` gives the verdicts on arrival, without copies that are hidden later.
 """
 
 import argparse
 import csv
+import itertools
 import json
 import random
 import string
@@ -17,27 +18,38 @@ from pathlib import Path
 
 # Name, number of keys to draw from, and seconds between notes.
 ARRIVALS = [("fresh keys, one note a second", 2**255, 1.0), ("500 keys, 10,000 notes a day", 500, 8.64)]
+START = 1_700_000_000
+YEAR_S = 365 * 86_400
+
+Event = dict[str, object]
 
 
-def events(rows: list[dict[str, str]], keys: int, interval: float, suffix_length: int) -> str:
+def notes(rows: list[dict[str, str]], keys: int, interval: float, suffix_length: int) -> list[Event]:
     authors, suffixes = random.Random(1), random.Random(2)
-    lines = []
+    events: list[Event] = []
     for number, row in enumerate(rows):
         text = row["text"]
         if suffix_length and row["label"] == "spam":
             text += " " + "".join(suffixes.choices(string.ascii_lowercase + string.digits, k=suffix_length))
-        pubkey, created_at = f"{authors.randint(1, keys):064x}", 1_700_000_000 + int(number * interval)
-        lines.append(json.dumps({"kind": 1, "pubkey": pubkey, "created_at": created_at, "content": text}))
-    return "\n".join(lines) + "\n"
+        pubkey, created_at = f"{authors.randint(1, keys):064x}", START + int(number * interval)
+        events.append({"kind": 1, "pubkey": pubkey, "created_at": created_at, "content": text})
+    return events
 
 
-def measure(gateway: str, lines: str, labels: list[str]) -> str:
+def backdated_profiles(events: list[Event]) -> list[Event]:
+    authors = dict.fromkeys(event["pubkey"] for event in events)
+    profile = {"kind": 0, "created_at": START - YEAR_S, "content": '{"name":"someone"}'}
+    return [{"event": {**profile, "pubkey": author}, "at": START} for author in authors]
+
+
+def measure(gateway: str, events: list[Event], labels: list[str]) -> str:
+    """The labels are those of the last events."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "events.jsonl")
-        file.write_text(lines, encoding="utf-8")
+        file.write_text("".join(json.dumps(event) + "\n" for event in events), encoding="utf-8")
         command = [gateway, "plugin", "test", "spam", "--events", str(file), "--json"]
         report = json.loads(subprocess.check_output(command, cwd=Path(__file__).resolve().parents[2] / "plugins"))
-    counted = list(zip(labels, report["events"], strict=True))[len(labels) // 2 :]
+    counted = list(zip(labels, report["events"][-len(labels) :], strict=True))[len(labels) // 2 :]
     parts = []
     for wanted, name in [("spam", "spam"), ("ham", "good notes")]:
         hidden = [event["verdict"] == "hide" for label, event in counted if label == wanted]
@@ -53,10 +65,14 @@ def main() -> None:
     with args.csv.open(encoding="utf-8", newline="") as file:
         rows = list(csv.DictReader(file))
     labels = [row["label"] for row in rows]
-    for name, keys, interval in ARRIVALS:
-        for suffix_length in (0, 12):
-            result = measure(str(args.gateway.resolve()), events(rows, keys, interval, suffix_length), labels)
-            print(f"{name}{', random suffixes' if suffix_length else ''}: {result}")
+    for (name, keys, interval), has_profiles, suffix_length in itertools.product(ARRIVALS, (False, True), (0, 12)):
+        events = notes(rows, keys, interval, suffix_length)
+        if has_profiles:
+            events = backdated_profiles(events) + events
+            name += ", backdated profiles"
+        if suffix_length:
+            name += ", random suffixes"
+        print(f"{name}: {measure(str(args.gateway.resolve()), events, labels)}")
 
 
 if __name__ == "__main__":

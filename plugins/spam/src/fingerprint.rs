@@ -37,6 +37,12 @@ impl Fingerprint {
         (link.is_some() || words.len() >= MIN_WORDS).then_some(Self { words, anchors })
     }
 
+    /// For a link with hardly any text. Many people may post that, so only the copies of one author count.
+    pub fn of_bare_link(author: &str, link: &str) -> Self {
+        let anchor = mix(hash(author), hash(link));
+        Self { words: vec![anchor as u16], anchors: vec![anchor] }
+    }
+
     /// Compares with the words of another text. A template with other numbers, like a forecast, differs.
     pub fn resembles(&self, other: &[u16]) -> bool {
         let own = self.words.as_slice();

@@ -4,18 +4,18 @@
 
 use nostr_gateway_plugin::kv;
 
-use crate::{MAX_ATTEMPTS, fingerprint::hash, waves::Repetition};
+use crate::{MAX_ATTEMPTS, fingerprint::hash, repetition::Repetition};
 
 const SLOTS: u64 = 8_192;
 const MAX_ENTRIES: usize = 100;
-/// A hash, and the two counts.
-const ENTRY_BYTES: usize = 10;
+/// A hash, and the counts.
+const ENTRY_BYTES: usize = 8 + Repetition::BYTES;
 
 pub fn get(key: &str) -> Option<Repetition> {
     let (slot, tag) = locate(key);
     let saved = kv::get(&slot)?;
-    let &[.., keys, copies] = entries(&saved).iter().find(|entry| entry.starts_with(&tag))?;
-    Some(Repetition { keys, copies })
+    let entry = entries(&saved).iter().find(|entry| entry.starts_with(&tag))?;
+    entry.last_chunk().copied().map(Repetition::decode)
 }
 
 /// Saves or deletes an entry. A full slot drops its oldest one.
@@ -24,8 +24,8 @@ pub fn set(key: &str, value: Option<Repetition>) {
     for _ in 0..MAX_ATTEMPTS {
         let saved = kv::get(&slot);
         let mut new: Vec<u8> = Vec::new();
-        if let Some(Repetition { keys, copies }) = value {
-            new.extend(tag.into_iter().chain([keys, copies]));
+        if let Some(repetition) = value {
+            new.extend(tag.into_iter().chain(repetition.encode()));
         }
         let old = entries(saved.as_deref().unwrap_or_default());
         new.extend(old.iter().filter(|entry| !entry.starts_with(&tag)).flatten());

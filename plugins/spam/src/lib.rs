@@ -1,7 +1,11 @@
 //! Hides the events of strangers whose behavior adds up to a spam score.
 
+mod destination;
 mod fingerprint;
 mod hidden;
+mod links;
+mod post;
+mod repetition;
 mod score;
 #[cfg(test)]
 mod tests;
@@ -15,8 +19,12 @@ use nostr_gateway_plugin::{
     references, text,
 };
 
+use destination::DestinationKind;
 use fingerprint::Fingerprint;
-use waves::Repetition;
+use post::Post;
+use repetition::Repetition;
+use score::Evidence;
+use waves::Recorded;
 
 const PROFILE: u16 = 0;
 const FOLLOW_LIST: u16 = 3;
@@ -65,20 +73,31 @@ impl EventFilter for Spam {
 impl Spam {
     fn evaluate_text(&self, event: &Event) {
         let readable = text::readable(event);
-        let link = readable.links.iter().map(String::as_str).find(|link| !is_media(link));
+        let destination = destination::find(&readable);
+        let link = destination.as_ref().filter(|found| found.kind == DestinationKind::Link);
+        let link = link.map(|link| link.name.as_str());
         // Known authors are recorded too, because they may have written the original.
-        let (repetition, earlier) = Fingerprint::new(&readable.text, link, event.content.len())
-            .map(|fingerprint| waves::record(event, &fingerprint))
-            .unwrap_or_default();
+        let post = Post::new(event, destination.as_ref().map(|found| found.name.as_str()));
+        let pushed_link = link.filter(|_| post.addressee != 0);
+        let Recorded { mut repetition, earlier } =
+            Fingerprint::new(&readable.text, link, event.content.len())
+                .or_else(|| Some(Fingerprint::of_bare_link(&event.pubkey, pushed_link?)))
+                .map(|fingerprint| waves::record(post, &fingerprint))
+                .unwrap_or_default();
+        if link.is_some() {
+            repetition = links::join_large_wave(&post, repetition);
+        }
         let saved = hidden::get(&event.id);
-        let repetition = repetition.max(saved.unwrap_or_default());
-        let reason = is_stranger()
-            .then(|| score::reason(event, repetition, link.is_some(), self.threshold))
-            .flatten()
-            .filter(|_| !is_followed(event));
+        let evidence = Evidence {
+            event,
+            repetition: repetition.max(saved.unwrap_or_default()),
+            destination: destination.map(|found| found.kind),
+        };
+        let reason = if is_stranger() { evidence.reason(self.threshold) } else { None };
+        let reason = reason.filter(|_| !is_followed(event));
         if let Some(reason) = &reason {
             hiding::hide(reason, None);
-            hidden::set(&event.id, Some(repetition));
+            hidden::set(&event.id, Some(evidence.repetition));
             hidden::set(&event.pubkey, Some(Repetition::default()));
         } else if saved.is_some() {
             hidden::set(&event.id, None);
@@ -97,7 +116,7 @@ fn evaluate_repost(event: &Event) {
 }
 
 fn is_stranger() -> bool {
-    facts::author_class() == AuthorClass::Stranger
+    facts::author_class() == AuthorClass::Stranger && facts::admission().is_none()
 }
 
 /// Queries the store, because an author's class may lag behind a new follow list.
@@ -132,13 +151,6 @@ fn warn_on_error(result: Result<(), hiding::Error>) {
     if let Err(error) = result {
         log::warn(&format!("stored events are not evaluated again: {error:?}"));
     }
-}
-
-/// Returns whether clients show a link as a picture or video.
-fn is_media(link: &str) -> bool {
-    let ending = link.split(['?', '#']).next().and_then(|path| path.rsplit('.').next());
-    let endings = ["jpg", "jpeg", "png", "gif", "webp", "mp4", "mov"];
-    ending.is_some_and(|ending| endings.iter().any(|known| known.eq_ignore_ascii_case(ending)))
 }
 
 export_event_filter!(Spam);

@@ -1,74 +1,155 @@
-//! The signals and their points.
+//! The signals and their points. Each of them also occurs in ordinary behavior, so none reaches the
+//! default threshold alone.
 
 use nostr_gateway_plugin::{Event, lookup, references};
 
-use crate::{
-    fingerprint::distinct,
-    waves::{MAX_COPIES, Repetition},
-};
+use crate::{destination::DestinationKind, fingerprint::distinct, repetition::Repetition};
 
-const POINTS_PER_OTHER_KEY: u32 = 20;
-const REPEATED_POINTS: u32 = 40;
-const LINK_POINTS: u32 = 40;
+/// Each step is a count, and the points from that count on.
+type Steps = &'static [(u8, u32)];
+
+const KEYS: Steps = &[(2, 10), (3, 20), (4, 30), (5, 40)];
+const KEYS_WITH_LINK: Steps = &[(8, 40), (10, 60)];
+const KEYS_WITH_MEDIA: Steps = &[(12, 40)];
+const OWN_COPIES: Steps = &[(3, 20), (8, 40)];
+/// Beside [`OWN_COPIES`] or [`KEYS`], for one or a few keys.
+const COPIES_WITH_LINK: Steps = &[(12, 40), (16, 60)];
+const ADDRESSEES: Steps = &[(10, 40), (16, 60)];
+const TAGS: Steps = &[(10, 20), (20, 40), (50, 60)];
 const INSTANT_REPLY_POINTS: u32 = 40;
 const NEW_KEY_POINTS: u32 = 20;
+/// For a link that is pushed at people: by mass tags or to many addressees, and in an instant reply.
+const PUSHED_LINK_POINTS: u32 = 20;
+const INSTANT_LINK_POINTS: u32 = 40;
 
 const INSTANT_REPLY_SECONDS: u64 = 2;
 const NEW_KEY_SECONDS: u64 = 7 * 86_400;
 
-/// Returns the names of an event's signals, if their points reach the threshold.
-pub fn reason(
-    event: &Event,
-    repetition: Repetition,
-    has_link: bool,
-    threshold: u32,
-) -> Option<String> {
-    let repeated = match repetition {
-        Repetition { keys: 1 | 2, copies: MAX_COPIES } => (REPEATED_POINTS, "repeated text"),
-        Repetition { keys, .. } => (
-            POINTS_PER_OTHER_KEY * u32::from(keys.saturating_sub(1)),
-            "same text from several keys",
-        ),
-    };
-    let (mentions, hashtags) = (tag_points(event, "p"), tag_points(event, "t"));
-    let signals = |is_instant: bool, is_new: bool| {
-        [
-            repeated,
-            (mentions, "mass mentions"),
-            (hashtags, "mass hashtags"),
-            (INSTANT_REPLY_POINTS * u32::from(is_instant), "instant reply"),
-            (LINK_POINTS * u32::from(has_link && (repeated.0 > 0 || is_instant)), "with a link"),
-            (NEW_KEY_POINTS * u32::from(is_new), "new key without a profile"),
-        ]
-    };
-    let is_spam = |is_instant: bool, is_new: bool| {
-        signals(is_instant, is_new).iter().map(|signal| signal.0).sum::<u32>() >= threshold
-    };
-    // The store is queried only if the answer can change the verdict.
-    let is_instant = !is_spam(false, false) && is_spam(true, true) && is_instant_reply(event);
-    let is_new = !is_spam(is_instant, false) && is_spam(is_instant, true) && is_new_key(event);
-    is_spam(is_instant, is_new).then(|| {
-        let found = signals(is_instant, is_new).into_iter().filter(|signal| signal.0 > 0);
-        Vec::from_iter(found.map(|signal| signal.1)).join(", ")
-    })
+/// What is known of a post without a query.
+pub struct Evidence<'a> {
+    pub event: &'a Event,
+    pub repetition: Repetition,
+    pub destination: Option<DestinationKind>,
 }
 
-fn tag_points(event: &Event, name: &str) -> u32 {
-    // Some clients add each hashtag in several cases.
-    match distinct(references::values(event, name).map(str::to_lowercase)).len() {
-        0..10 => 0,
-        10..20 => 40,
-        20..50 => 80,
-        _ => 100,
+/// What only the store knows.
+struct Circumstances {
+    /// The mentions that the author has added. Clients copy those of the answered event (NIP-10).
+    own_mentions: usize,
+    is_instant_reply: bool,
+    /// The answered event mentions the author.
+    is_solicited: bool,
+    is_new_key: bool,
+}
+
+struct Signal {
+    name: &'static str,
+    points: u32,
+}
+
+impl Evidence<'_> {
+    /// Returns the names of the signals, if their points reach the threshold.
+    pub fn reason(&self, threshold: u32) -> Option<String> {
+        let is_spam = |signals: &[Signal]| {
+            signals.iter().map(|signal| signal.points).sum::<u32>() >= threshold
+        };
+        let is_reply = references::parent(self.event).is_some();
+        let mut circumstances = Circumstances {
+            own_mentions: mentions(self.event).len(),
+            is_instant_reply: is_reply,
+            is_solicited: false,
+            is_new_key: true,
+        };
+        // The store is queried only if the worst case would be spam.
+        if !is_spam(&self.signals(&circumstances)) {
+            return None;
+        }
+        if is_reply {
+            circumstances = self.circumstances_of_reply();
+        }
+        circumstances.is_new_key = is_new_key(self.event);
+        let signals = self.signals(&circumstances);
+        let names = signals.iter().filter(|signal| signal.points > 0).map(|signal| signal.name);
+        is_spam(&signals).then(|| Vec::from_iter(names).join(", "))
+    }
+
+    fn circumstances_of_reply(&self) -> Circumstances {
+        let event = self.event;
+        let mut found = Circumstances {
+            // In history, answers arrive before what they answer. All mentions may be inherited then.
+            own_mentions: 0,
+            is_instant_reply: false,
+            is_solicited: false,
+            is_new_key: false,
+        };
+        let parent = references::parent(event).and_then(|id| lookup::event(id).ok().flatten());
+        if let Some(parent) = parent {
+            let inherited = mentions(&parent);
+            let is_own = |key: &&str| inherited.binary_search(key).is_err();
+            found.own_mentions = mentions(event).into_iter().filter(is_own).count();
+            found.is_solicited =
+                parent.pubkey != event.pubkey && inherited.contains(&event.pubkey.as_str());
+            found.is_instant_reply = parent.pubkey != event.pubkey
+                && !found.is_solicited
+                && event.created_at.abs_diff(parent.created_at) <= INSTANT_REPLY_SECONDS;
+        }
+        found
+    }
+
+    fn signals(&self, circumstances: &Circumstances) -> [Signal; 9] {
+        let repetition = self.repetition;
+        let has_link = self.destination == Some(DestinationKind::Link);
+        let same_destination = match self.destination {
+            // A bot that people ask gives each of them the same answer.
+            _ if circumstances.is_solicited && repetition.keys == 1 => 0,
+            Some(DestinationKind::Link) => points(KEYS_WITH_LINK, repetition.keys_with_destination)
+                .max(points(COPIES_WITH_LINK, repetition.copies_with_destination)),
+            Some(DestinationKind::Media) => {
+                points(KEYS_WITH_MEDIA, repetition.keys_with_destination)
+            }
+            None => 0,
+        };
+        let addressees = if circumstances.is_solicited {
+            0
+        } else {
+            points(ADDRESSEES, repetition.own_addressees)
+        };
+        let mentions = points(TAGS, circumstances.own_mentions);
+        // Some clients add each hashtag in several cases.
+        let hashtags = distinct(references::values(self.event, "t").map(str::to_lowercase));
+        let hashtags = points(TAGS, hashtags.len());
+        let link = if has_link && circumstances.is_instant_reply {
+            INSTANT_LINK_POINTS
+        } else if has_link && (addressees > 0 || mentions.max(hashtags) > TAGS[0].1) {
+            PUSHED_LINK_POINTS
+        } else {
+            0
+        };
+        let instant_reply = if circumstances.is_instant_reply { INSTANT_REPLY_POINTS } else { 0 };
+        let new_key = if circumstances.is_new_key { NEW_KEY_POINTS } else { 0 };
+        [
+            Signal { name: "same text from several keys", points: points(KEYS, repetition.keys) },
+            Signal { name: "repeated text", points: points(OWN_COPIES, repetition.own_copies) },
+            Signal { name: "with the same link", points: same_destination },
+            Signal { name: "to many people", points: addressees },
+            Signal { name: "mass mentions", points: mentions },
+            Signal { name: "mass hashtags", points: hashtags },
+            Signal { name: "instant reply", points: instant_reply },
+            Signal { name: "with a link", points: link },
+            Signal { name: "new key without a profile", points: new_key },
+        ]
     }
 }
 
-fn is_instant_reply(event: &Event) -> bool {
-    let parent = references::parent(event).and_then(|id| lookup::event(id).ok().flatten());
-    parent.is_some_and(|parent| {
-        parent.pubkey != event.pubkey
-            && event.created_at.abs_diff(parent.created_at) <= INSTANT_REPLY_SECONDS
-    })
+fn points(steps: Steps, count: impl Into<usize>) -> u32 {
+    let count = count.into();
+    let reached = steps.iter().rfind(|(from, _)| count >= usize::from(*from));
+    reached.map_or(0, |(_, points)| *points)
+}
+
+/// Returns the mentioned keys, sorted.
+fn mentions(event: &Event) -> Vec<&str> {
+    distinct(references::values(event, "p"))
 }
 
 /// Compares with `created_at`, so that a later evaluation has the same result.

@@ -1,0 +1,109 @@
+//! Finds where a text sends its readers. An advertisement needs such a place, and good wishes have none.
+
+use nostr_gateway_plugin::text::Readable;
+
+/// A longer text is no caption of an app, so it is one advertisement whichever pages of a site it links.
+const MAX_CAPTION_CHARS: usize = 200;
+/// Phone numbers and the accounts of messengers have at least this many digits. Dates and scores have fewer.
+const MIN_NUMBER_DIGITS: usize = 9;
+const MIN_HANDLE_BYTES: usize = 5;
+/// Parameters that differ between copies of one link. All others may name a song or a video.
+const TRACKING: [&str; 6] = ["utm_", "ref", "fbclid=", "gclid=", "si=", "invite"];
+/// Labels before a handle. The short ones stand for WeChat.
+const MESSENGERS: [&str; 8] = ["v", "vx", "wx", "wechat", "qq", "tg", "telegram", "whatsapp"];
+const MEDIA: [&str; 7] = ["jpg", "jpeg", "png", "gif", "webp", "mp4", "mov"];
+
+pub struct Destination {
+    pub kind: DestinationKind,
+    /// Equal for all copies that lead to the same place.
+    pub name: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum DestinationKind {
+    /// A link, a domain, a handle or a phone number.
+    Link,
+    /// A picture or video. It may be a QR code, but also a greeting card that many people send.
+    Media,
+}
+
+pub fn find(readable: &Readable) -> Option<Destination> {
+    let Readable { text, links } = readable;
+    let link = links.iter().find(|link| !is_media(link));
+    let is_long = text.chars().nth(MAX_CAPTION_CHARS).is_some();
+    let name = match (link, links.first()) {
+        (Some(link), _) | (None, Some(link)) if is_long => Some(site(link).to_owned()),
+        (Some(link), _) => Some(without_tracking(link)),
+        (None, _) => contact(text).map(str::to_lowercase),
+    };
+    match name {
+        Some(name) => Some(Destination { kind: DestinationKind::Link, name }),
+        None => {
+            let name = links.first()?.clone();
+            Some(Destination { kind: DestinationKind::Media, name })
+        }
+    }
+}
+
+fn is_media(link: &str) -> bool {
+    let ending = link.split(['?', '#']).next().and_then(|path| path.rsplit('.').next());
+    ending.is_some_and(|ending| MEDIA.iter().any(|known| known.eq_ignore_ascii_case(ending)))
+}
+
+fn site(link: &str) -> &str {
+    let address = link.split_once("://").map_or(link, |(_, address)| address);
+    address.split(['/', '?', '#']).next().unwrap_or_default()
+}
+
+fn without_tracking(link: &str) -> String {
+    let link = link.split('#').next().unwrap_or_default();
+    let (path, query) = link.split_once('?').unwrap_or((link, ""));
+    let is_tracking = |pair: &&str| TRACKING.iter().any(|start| pair.starts_with(start));
+    let kept = Vec::from_iter(query.split('&').filter(|pair| !is_tracking(pair)));
+    format!("{}?{}", path.trim_end_matches('/'), kept.join("&"))
+}
+
+/// Returns the first domain, handle or phone number in a text without links.
+fn contact(text: &str) -> Option<&str> {
+    let is_separator = |letter: char| !(letter.is_ascii_alphanumeric() || ".-_@".contains(letter));
+    let tokens =
+        |text| str::split(text, is_separator).map(|token| token.trim_matches(['.', '-', '_']));
+    let labelled = text.match_indices([':', '：', ' ']).find_map(|(at, colon)| {
+        let before = &text[..at];
+        let is_label = before.ends_with("微信")
+            || colon != " "
+                && tokens(before).next_back().is_some_and(|word| {
+                    MESSENGERS.iter().any(|name| name.eq_ignore_ascii_case(word))
+                });
+        let handle = tokens(text[at + colon.len()..].trim_start()).next()?;
+        (is_label && handle.len() >= MIN_HANDLE_BYTES).then_some(handle)
+    });
+    let unlabelled = tokens(text).find(|token| {
+        let is_handle = token.starts_with('@') && token.len() >= MIN_HANDLE_BYTES;
+        let is_number = token.bytes().filter(u8::is_ascii_digit).count() >= MIN_NUMBER_DIGITS;
+        is_handle || is_number || is_domain(token)
+    });
+    labelled.or(unlabelled).or_else(|| spaced_number(text))
+}
+
+/// Returns a phone number like `+1 (415) 555 0135`.
+fn spaced_number(text: &str) -> Option<&str> {
+    let is_in_number = |letter: char| letter.is_ascii_digit() || " ()-.".contains(letter);
+    let mut numbers = text
+        .split('+')
+        .skip(1)
+        .filter_map(|rest| rest.split(|letter| !is_in_number(letter)).next());
+    let number = numbers
+        .find(|number| number.bytes().filter(u8::is_ascii_digit).count() >= MIN_NUMBER_DIGITS)?;
+    Some(number.trim_matches(|letter: char| !letter.is_ascii_digit()))
+}
+
+/// A capital after the dot is a sentence that lacks its space.
+fn is_domain(token: &str) -> bool {
+    token.rsplit_once('.').is_some_and(|(name, ending)| {
+        name.len() >= 2
+            && !name.ends_with('.')
+            && (2..=4).contains(&ending.len())
+            && ending.bytes().all(|byte| byte.is_ascii_lowercase())
+    })
+}

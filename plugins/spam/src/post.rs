@@ -1,0 +1,71 @@
+//! What a wave remembers of each copy.
+
+use nostr_gateway_plugin::{Event, references};
+
+use crate::fingerprint::hash;
+
+const BYTES: usize = 52;
+
+/// One copy of a text. Authors, destinations and addresses are short hashes, and 0 stands for none.
+#[derive(Clone, Copy)]
+pub struct Post {
+    id: [u32; 8],
+    pub author: u32,
+    pub created_at: u32,
+    /// See [`crate::destination`].
+    pub destination: u32,
+    /// The person that it answers or mentions.
+    pub addressee: u32,
+    /// Of an article, whose versions are one post.
+    address: u32,
+}
+
+impl Post {
+    pub fn new(event: &Event, destination: Option<&str>) -> Self {
+        let id_part = |index: usize| {
+            let digits = event.id.get(8 * index..8 * index + 8).unwrap_or_default();
+            u32::from_str_radix(digits, 16).unwrap_or_default()
+        };
+        // All mentions together, because clients put the answered author anywhere among the inherited ones.
+        let mentioned = references::values(event, "p").filter(|key| *key != event.pubkey);
+        let mentioned = mentioned.map(short_hash).reduce(|all, key| all ^ key);
+        Self {
+            id: std::array::from_fn(id_part),
+            author: short_hash(&event.pubkey),
+            created_at: u32::try_from(event.created_at).unwrap_or(u32::MAX),
+            destination: destination.map_or(0, short_hash),
+            addressee: mentioned.or(references::parent(event).map(short_hash)).unwrap_or(0),
+            address: references::address(event).as_deref().map_or(0, short_hash),
+        }
+    }
+
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.id == other.id
+            || self.address != 0 && self.address == other.address && self.author == other.author
+    }
+
+    pub fn event_id(&self) -> String {
+        self.id.map(|part| format!("{part:08x}")).concat()
+    }
+
+    pub fn decode(bytes: &[u8; BYTES]) -> Self {
+        let field = |index: usize| u32::from_le_bytes(bytes.as_chunks().0[index]);
+        Self {
+            id: std::array::from_fn(field),
+            author: field(8),
+            created_at: field(9),
+            destination: field(10),
+            addressee: field(11),
+            address: field(12),
+        }
+    }
+
+    pub fn encode(&self, bytes: &mut Vec<u8>) {
+        let rest = [self.author, self.created_at, self.destination, self.addressee, self.address];
+        bytes.extend(self.id.into_iter().chain(rest).flat_map(u32::to_le_bytes));
+    }
+}
+
+fn short_hash(text: &str) -> u32 {
+    (hash(text) as u32).max(1)
+}

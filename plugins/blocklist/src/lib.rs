@@ -1,6 +1,7 @@
 //! Refuses events by author, word or pattern, and events that match the public mute lists of configured
 //! users.
 
+mod hosts;
 mod keys;
 mod lists;
 mod mutes;
@@ -13,7 +14,7 @@ use nostr_gateway_plugin::{
 };
 
 use mutes::{MOST_TAGS, Mutes};
-use rules::Rules;
+use rules::{Downloaded, Rules};
 
 /// Default interval between reloads of a mute list, in seconds.
 const REFRESH_S: u64 = 30;
@@ -27,7 +28,11 @@ struct Blocklist {
 impl EventFilter for Blocklist {
     fn init() -> Result<Self, String> {
         let list = |key| config::optional::<Vec<String>>(key).map(Option::unwrap_or_default);
-        let downloaded = lists::load(&list("lists")?)?;
+        let entries = lists::load(&list("lists")?)?;
+        let downloaded = match config::optional("lists_match_inside")? {
+            Some(true) => Downloaded::matching_inside(entries),
+            Some(false) | None => Downloaded::matching_whole(entries),
+        };
         let rules = Rules::new(&list("authors")?, &list("words")?, &list("patterns")?, downloaded)?;
         let refresh = config::optional("mute_lists_refresh_s")?.unwrap_or(REFRESH_S);
         let mut mutes = Mutes::new(&list("mute_lists")?, refresh)?;

@@ -8,6 +8,7 @@ use nostr_gateway_plugin::{
 };
 
 use crate::{
+    hosts::Hosts,
     keys::{self, Keys},
     lists::Entries,
     patterns::Patterns,
@@ -19,8 +20,35 @@ const MIN_DISTINCT_BYTES: usize = 12;
 /// The authors, words and patterns to refuse.
 pub struct Rules {
     authors: Keys,
+    /// These match inside other words, too.
     words: Words,
+    whole_words: Words,
+    hosts: Hosts,
     patterns: Patterns,
+}
+
+/// The entries of downloaded lists, by how they match.
+#[derive(Default)]
+pub struct Downloaded {
+    authors: Vec<keys::Key>,
+    words: Vec<String>,
+    whole_words: Vec<String>,
+    hosts: Vec<String>,
+}
+
+impl Downloaded {
+    /// Published lists have short words, which occur inside harmless ones. An entry with punctuation is a piece of
+    /// a link, or a spelling that no harmless word contains.
+    pub fn matching_whole(entries: Entries) -> Self {
+        let has_punctuation = |word: &String| word.bytes().any(|byte| byte.is_ascii_punctuation());
+        let (words, whole_words) = entries.words.into_iter().partition(has_punctuation);
+        Self { authors: entries.authors, words, whole_words, hosts: entries.hosts }
+    }
+
+    pub fn matching_inside(entries: Entries) -> Self {
+        let words = [entries.words, entries.hosts].concat();
+        Self { authors: entries.authors, words, ..Self::default() }
+    }
 }
 
 impl Rules {
@@ -33,7 +61,7 @@ impl Rules {
         authors: &[String],
         words: &[String],
         patterns: &[String],
-        downloaded: Entries,
+        downloaded: Downloaded,
     ) -> Result<Self, String> {
         let authors = keys::listed("authors", authors)
             .chain(downloaded.authors.into_iter().map(Ok))
@@ -42,7 +70,13 @@ impl Rules {
             return Err(format!("config.words[{index}]: an empty word would refuse every event"));
         }
         let words = Words::new(words.iter().chain(&downloaded.words).map(String::as_str));
-        Ok(Self { authors, words, patterns: Patterns::new(patterns)? })
+        Ok(Self {
+            authors,
+            words,
+            whole_words: Words::new(downloaded.whole_words.iter().map(String::as_str)),
+            hosts: Hosts::new(downloaded.hosts),
+            patterns: Patterns::new(patterns)?,
+        })
     }
 
     /// Returns the reason for refusing an event, if any.
@@ -59,12 +93,26 @@ impl Rules {
         if !self.words.is_empty() && self.has_word(event, &content) {
             return Some("a word is on the blocklist");
         }
+        if !self.whole_words.is_empty() || !self.hosts.is_empty() {
+            let readable = text::readable(event);
+            if self.has_whole_word(&readable) {
+                return Some("a word is on the blocklist");
+            }
+            if !self.hosts.is_empty() && self.hosts.are_in(&readable) {
+                return Some("a domain is on the blocklist");
+            }
+        }
         match self.patterns.fit(&content) {
             Some(false) => None,
             Some(true) => Some("the content matches a blocked pattern"),
             // Refused, because such content is crafted against the patterns.
             None => Some("this content is too expensive to check"),
         }
+    }
+
+    fn has_whole_word(&self, text::Readable { text, links }: &text::Readable) -> bool {
+        let mut parts = links.iter().chain([text]).map(|part| words::lowered(part));
+        parts.any(|part| self.whole_words.find_whole(&part, |_| true).is_some())
     }
 
     fn has_word(&self, event: &Event, content: &str) -> bool {
@@ -81,10 +129,12 @@ impl Rules {
 
 impl fmt::Display for Rules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (authors, words) = (self.authors.len(), self.words.len());
         write!(
             f,
-            "{authors} authors, {words} words and {} patterns are listed",
+            "{} authors, {} words, {} domains and {} patterns are listed",
+            self.authors.len(),
+            self.words.len() + self.whole_words.len(),
+            self.hosts.len(),
             self.patterns.len()
         )
     }
@@ -97,7 +147,7 @@ mod tests {
 
     fn rules(authors: &[&str], words: &[&str], patterns: &[&str]) -> Result<Rules, String> {
         let owned = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
-        Rules::new(&owned(authors), &owned(words), &owned(patterns), Entries::default())
+        Rules::new(&owned(authors), &owned(words), &owned(patterns), Downloaded::default())
     }
 
     #[test]

@@ -1,0 +1,121 @@
+//! Markdown: the entries are in bullet lists, tables and code blocks. Prose may name hosts that are not blocked.
+
+use super::{Entries, lines::without_comment, table};
+
+/// A plain list may have a few lines that begin with a dash.
+const MAX_OTHER_LINES_PER_BULLET: usize = 4;
+/// A longer bullet is a sentence.
+const MAX_PHRASE_WORDS: usize = 5;
+/// What stands under a heading without entries.
+const PLACEHOLDERS: [&str; 4] = ["n/a", "none", "tbd", "todo"];
+/// How the headings begin above what is not to be blocked.
+const ALLOWING: [&str; 5] = ["allow", "whitelist", "unblock", "exception", "refederate"];
+
+pub fn is_markdown(lines: &[&str]) -> bool {
+    let bullets = lines.iter().filter(|line| bullet(line).is_some()).count();
+    let written = lines.iter().filter(|line| !line.is_empty() && !line.starts_with('#')).count();
+    bullets > 0 && written - bullets <= bullets * MAX_OTHER_LINES_PER_BULLET
+        || lines.iter().any(|line| is_fence(line) || line.contains('|') && is_rule(line))
+}
+
+pub fn read(lines: &[&str]) -> Entries {
+    let mut entries = Entries::default();
+    let mut is_code = false;
+    let mut is_allowing = false;
+    let mut column = 0;
+    for (index, &line) in lines.iter().enumerate() {
+        let is_underlined = lines.get(index + 1).is_some_and(|next| is_rule(next));
+        let is_label = line.ends_with(':') && bullet(line).is_none();
+        let is_heading =
+            !is_code && (line.starts_with('#') || is_label || is_underlined && !line.contains('|'));
+        if is_heading && !line.is_empty() {
+            is_allowing = announces_exceptions(line);
+        }
+        if is_fence(line) {
+            is_code = !is_code;
+        } else if is_allowing {
+            if !is_heading && !line.is_empty() {
+                entries.skip(line);
+            }
+        } else if is_code {
+            entries.add(without_comment(line));
+        } else if let Some(item) = bullet(line).filter(|_| !is_rule(line)) {
+            add_item(&mut entries, item);
+        } else if is_underlined && line.contains('|') {
+            column = table::column_of(cells(line).map(unformatted)).unwrap_or(0);
+        } else if line.is_empty() || line.starts_with('#') || is_rule(line) || is_underlined {
+            // A heading.
+        } else if line.contains('|') {
+            add_item(&mut entries, cells(line).nth(column).unwrap_or_default());
+        } else if line.contains(' ') || !entries.add_name(unformatted(line)) {
+            entries.skip(line);
+        }
+    }
+    entries
+}
+
+fn announces_exceptions(heading: &str) -> bool {
+    let heading = heading.to_lowercase();
+    let mut words =
+        heading.split(|letter: char| !letter.is_alphabetic()).filter(|word| !word.is_empty());
+    // Only the first word counts, because of headings like "Not allowed".
+    words.next().is_some_and(|word| ALLOWING.iter().any(|start| word.starts_with(start)))
+}
+
+fn add_item(entries: &mut Entries, item: &str) {
+    let text = unformatted(item);
+    // In `[Name](nostr:npub1…)`, the link is the entry.
+    let linked_key = item.split(['(', '/', ')', '`', ' ']).find(|part| part.contains("npub1"));
+    if entries.add_name(text) || linked_key.is_some_and(|key| entries.add_name(key)) {
+        return;
+    }
+    // As in YAML: `url: a.example`.
+    if let Some((label, value)) = text.split_once(": ")
+        && table::column_of([label].into_iter()).is_some()
+    {
+        return entries.add(value.trim_matches(['"', '\'']));
+    }
+    let remark = [" - ", " – ", " — ", ": ", " ("].iter().filter_map(|mark| text.find(mark)).min();
+    let phrase = &text[..remark.unwrap_or(text.len())];
+    if phrase.split_whitespace().count() > MAX_PHRASE_WORDS
+        || PLACEHOLDERS.contains(&phrase.to_lowercase().as_str())
+    {
+        entries.skip(item);
+    } else {
+        entries.add(phrase);
+    }
+}
+
+/// Returns the first code span, emphasis or link text with which an item begins, or else all of it.
+fn unformatted(item: &str) -> &str {
+    let item = item.trim();
+    let item = ["[ ] ", "[x] "].iter().find_map(|mark| item.strip_prefix(mark)).unwrap_or(item);
+    for (opening, closing) in [("**", "**"), ("`", "`"), ("[", "]("), ("<", ">"), ("*", "*")] {
+        if let Some((inner, _)) =
+            item.strip_prefix(opening).and_then(|rest| rest.split_once(closing))
+        {
+            return unformatted(inner);
+        }
+    }
+    item
+}
+
+fn bullet(line: &str) -> Option<&str> {
+    let (mark, item) = line.split_once(' ')?;
+    let is_number = mark.strip_suffix(['.', ')']).is_some_and(|text| text.parse::<u32>().is_ok());
+    (is_number || ["-", "*", "+"].contains(&mark)).then_some(item)
+}
+
+fn cells(line: &str) -> impl Iterator<Item = &str> {
+    line.trim_matches('|').split('|')
+}
+
+fn is_fence(line: &str) -> bool {
+    line.starts_with("```")
+}
+
+/// A line under a heading, or under the first row of a table.
+fn is_rule(line: &str) -> bool {
+    (line.contains("--") || line.contains("=="))
+        && line.bytes().all(|byte| b"-=|: ".contains(&byte))
+}

@@ -2,10 +2,12 @@
 
 use nostr_gateway_plugin::{
     Event,
-    http::{self, Error, Request},
+    http::{self, Error, Request, Response},
     log,
 };
 use serde_json::Value;
+
+use crate::cause::Cause;
 
 /// Keeps a full `kv` within `kv_bytes`, so that an existing entry can always be replaced.
 const MAX_BYTES: usize = 128;
@@ -13,58 +15,106 @@ const MAX_BYTES: usize = 128;
 pub enum Answer {
     Confirmed,
     /// The server does not list this key under the name.
-    Refuted,
+    Refuted(Cause),
     /// A redirect, a web page or a forbidden address: no proof, but possibly an outage.
-    Unusable,
+    Unusable(Cause),
     Unreachable,
+    /// The gateway's own rate limit has kept the request back.
+    NotAsked,
 }
 
-/// Returns the name of a profile as lowercase `local@domain`, if both parts are safe in a URL.
-pub fn of(profile: &Event) -> Option<String> {
-    let content: Value = serde_json::from_str(&profile.content).ok()?;
-    let name = content["nip05"].as_str()?.trim().to_ascii_lowercase();
-    let (local, domain) = name.split_once('@').unwrap_or(("_", &name));
-    (name.len() <= MAX_BYTES && is_word(local, b"-_.") && is_domain(domain))
-        .then(|| format!("{local}@{domain}"))
+/// Returns the name of a profile as `local@domain`, if both parts are safe in a URL. The local part keeps its case,
+/// because some servers look it up as it is written.
+pub fn of(profile: &Event) -> Result<String, Cause> {
+    let content: Value = serde_json::from_str(&profile.content).unwrap_or_default();
+    let name = content["nip05"].as_str().map(str::trim).filter(|name| !name.is_empty());
+    let name = name.ok_or(Cause::NoName)?;
+    // People also write their name like a handle: `@alice@example.org`.
+    let name = name.strip_prefix('@').unwrap_or(name);
+    let (local, domain) = name.split_once('@').unwrap_or(("_", name));
+    let domain = domain.trim_end_matches('.').to_lowercase();
+    if name.len() <= MAX_BYTES && is_word(local, "-_.+") && is_domain(&domain) {
+        Ok(format!("{local}@{domain}"))
+    } else {
+        Err(Cause::Malformed)
+    }
+}
+
+pub fn domain(name: &str) -> &str {
+    name.split_once('@').map_or("", |(_, domain)| domain)
 }
 
 /// Returns whether a text is a domain name with a dot. No form of an IP address is one.
 pub fn is_domain(text: &str) -> bool {
-    text.split('.').all(|label| is_word(label, b"-"))
+    text.split('.').all(|label| is_word(label, "-"))
         && text.rsplit_once('.').is_some_and(|(_, top)| top.starts_with(char::is_alphabetic))
 }
 
-fn is_word(text: &str, signs: &[u8]) -> bool {
+fn is_word(text: &str, signs: &str) -> bool {
     !text.is_empty()
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || signs.contains(&byte))
+        && text.chars().all(|letter| letter.is_alphanumeric() || signs.contains(letter))
 }
 
-/// Asks whether a name from [`of`] belongs to a key.
+/// Asks whether a name from [`of`] belongs to a key: as it is written, and then in lowercase.
 pub fn verify(name: &str, pubkey: &str) -> Answer {
-    let Some((local, domain)) = name.split_once('@') else { return Answer::Refuted };
-    let url = format!("https://{domain}/.well-known/nostr.json?name={local}");
-    let response = match http::send(&Request { follow_redirects: false, ..Request::get(&url) }) {
-        Ok(response) => response,
-        Err(error) => {
-            let is_denied = matches!(error, Error::Denied(_));
-            log::debug(&format!("{name}: {}", error.into_message()));
-            return if is_denied { Answer::Unusable } else { Answer::Unreachable };
+    let lowercase = name.to_lowercase();
+    match ask(name, pubkey) {
+        Answer::Refuted(_) | Answer::Unusable(Cause::Status(400 | 404)) if lowercase != name => {
+            ask(&lowercase, pubkey)
         }
-    };
-    if response.status != 200 {
-        log::debug(&format!("{name}: the server answered with status {}", response.status));
+        answer => answer,
     }
-    let body: Value = response.json().unwrap_or_default();
-    let is_match = |(listed, key): (&String, &Value)| {
-        listed.eq_ignore_ascii_case(local)
-            && key.as_str().is_some_and(|key| key.eq_ignore_ascii_case(pubkey))
+}
+
+fn ask(name: &str, pubkey: &str) -> Answer {
+    let Some((local, domain)) = name.split_once('@') else {
+        return Answer::Refuted(Cause::Malformed);
     };
+    let query = local.replace('+', "%2B");
+    let url = format!("https://{domain}/.well-known/nostr.json?name={query}");
+    match http::send(&Request { follow_redirects: false, ..Request::get(&url) }) {
+        Ok(response) => {
+            if response.status != 200 {
+                log::debug(&format!("{name}: the server answered with status {}", response.status));
+            }
+            read(&response, local, pubkey)
+        }
+        Err(Error::RateLimited(_)) => Answer::NotAsked,
+        Err(Error::Denied(why)) => {
+            log::debug(&format!("{name}: {why}"));
+            Answer::Unusable(Cause::Denied)
+        }
+        Err(Error::Failed(why)) => {
+            log::debug(&format!("{name}: {why}"));
+            Answer::Unreachable
+        }
+    }
+}
+
+fn read(response: &Response, local: &str, pubkey: &str) -> Answer {
+    // Browsers skip a byte order mark, and replace bytes that are not UTF-8.
+    let text = String::from_utf8_lossy(&response.body);
+    let body: Value = serde_json::from_str(text.trim_start_matches('\u{feff}')).unwrap_or_default();
     match (response.status, body["names"].as_object()) {
-        (200, Some(names)) if names.iter().any(is_match) => Answer::Confirmed,
-        (200, Some(_)) => Answer::Refuted,
+        (200, Some(names)) => {
+            let local = local.to_lowercase();
+            let listed = names.iter().filter(|(name, _)| name.to_lowercase() == local);
+            let keys = Vec::from_iter(listed.filter_map(|(_, key)| key.as_str()));
+            if keys.iter().any(|key| key.eq_ignore_ascii_case(pubkey)) {
+                Answer::Confirmed
+            } else if keys.iter().any(|key| key.starts_with("npub1")) {
+                Answer::Refuted(Cause::NotHex)
+            } else if keys.is_empty() {
+                Answer::Refuted(Cause::NotListed)
+            } else {
+                Answer::Refuted(Cause::OtherKey)
+            }
+        }
+        (200, None) => Answer::Unusable(Cause::NoNames),
         // Without JSON, it may come from a reverse proxy whose backend is down.
-        (404, _) if body.is_object() => Answer::Refuted,
+        (404, _) if body.is_object() => Answer::Refuted(Cause::NotListed),
         (408 | 429 | 500.., _) => Answer::Unreachable,
-        _ => Answer::Unusable,
+        (300..400, _) => Answer::Unusable(Cause::Redirect),
+        (status, _) => Answer::Unusable(Cause::Status(status)),
     }
 }

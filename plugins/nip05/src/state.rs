@@ -1,13 +1,15 @@
-//! The entries of `kv`. Only a verified author gets a key; all others share a fixed number of slots. A
-//! write that fails costs another check, and refuses no event.
+//! The entries of `kv`. Only a verified author gets a lasting key; the others have one while their events wait.
+//! A write that fails costs another check, and refuses no event.
 
 use nostr_gateway_plugin::{kv, log, now};
 use serde::{Deserialize, Serialize};
 
+use crate::{cause::Cause, job::Source};
+
 /// Seconds after a failed check until the next one.
 pub const RETRY_INTERVAL_S: u64 = 300;
-/// How long events wait for a profile or a server. Their jobs take up the gateway's queue that long.
-pub const WAIT_TIMEOUT_S: u64 = 900;
+/// As long as the gateway lets a profile wait.
+const CLAIM_TTL_S: u64 = 86_400;
 /// Frees the keys of authors who have stopped publishing.
 const VERIFIED_TTL_S: u64 = 90 * 86_400;
 
@@ -34,46 +36,58 @@ impl Verified {
 pub struct Claim {
     pubkey: String,
     pub name: String,
-    pub has_failed: bool,
+    pub failure: Option<Cause>,
 }
 
 impl Claim {
     pub fn load(pubkey: &str) -> Option<Self> {
-        kv::get_json::<Self>(&slot("claim", pubkey)).filter(|claim| claim.pubkey == pubkey)
+        kv::get_json::<Self>(&claim_key(pubkey)).filter(|claim| claim.pubkey == pubkey)
     }
 
-    pub fn save(pubkey: &str, name: &str, has_failed: bool) {
-        let claim = Self { pubkey: pubkey.to_owned(), name: name.to_owned(), has_failed };
-        let ttl = if has_failed { RETRY_INTERVAL_S } else { WAIT_TIMEOUT_S };
-        let _ = kv::set_json(&slot("claim", pubkey), &claim, Some(ttl));
+    /// Frees the key of a claim that was confirmed.
+    pub fn delete(pubkey: &str, name: &str) {
+        if Self::load(pubkey).is_some_and(|claim| claim.name == name) {
+            kv::delete(&claim_key(pubkey));
+        }
+    }
+
+    pub fn save(pubkey: &str, name: &str, failure: Option<Cause>) {
+        let claim = Self { pubkey: pubkey.to_owned(), name: name.to_owned(), failure };
+        let ttl = if failure.is_some() { RETRY_INTERVAL_S } else { CLAIM_TTL_S };
+        let _ = kv::set_json(&claim_key(pubkey), &claim, Some(ttl));
     }
 }
 
-/// The time since which an author's events are undecided.
-pub struct Wait(String);
+/// The time since which an author's events wait for the profile. Its key exists only while they do.
+pub struct ProfileWait {
+    key: String,
+    timeout_s: u64,
+}
 
-impl Wait {
-    pub fn of(pubkey: &str, is_profile: bool) -> Self {
-        Self(slot(if is_profile { "profile" } else { "events" }, pubkey))
+impl ProfileWait {
+    pub fn of(pubkey: &str, source: Source) -> Self {
+        let timeout_s = source.profile_timeout_s();
+        Self { key: format!("wait/{timeout_s}/{pubkey}"), timeout_s }
     }
 
-    pub fn since(&self) -> Option<u64> {
-        kv::get_json(&self.0)
+    pub fn has_begun(&self) -> bool {
+        kv::get(&self.key).is_some()
     }
 
     /// Returns whether the wait has timed out. The first call starts it.
     pub fn is_over(&self) -> bool {
-        let since = self.since().unwrap_or_else(now);
-        let _ = kv::set_json(&self.0, &since, Some(2 * WAIT_TIMEOUT_S));
-        now() >= since + WAIT_TIMEOUT_S
+        let since = kv::get_json(&self.key).unwrap_or_else(now);
+        // It outlasts the longest pause between two runs of a job.
+        let _ = kv::set_json(&self.key, &since, Some(self.timeout_s + 3 * RETRY_INTERVAL_S));
+        now() >= since + self.timeout_s
     }
 
     pub fn end(&self) {
-        kv::delete(&self.0);
+        kv::delete(&self.key);
     }
 }
 
-/// Returns one of a table's 4096 keys.
-fn slot(table: &str, pubkey: &str) -> String {
-    format!("{table}/{pubkey:.3}")
+/// Returns one of 65,536 keys. Authors that share one displace each other, which costs another check.
+fn claim_key(pubkey: &str) -> String {
+    format!("claim/{pubkey:.4}")
 }

@@ -1,4 +1,9 @@
-use nostr_gateway_plugin::testing::{Gateway, Running, author, note};
+use nostr_gateway_plugin::{
+    OriginKind,
+    facts::Admission,
+    http,
+    testing::{Gateway, Running, author, note, zap_receipt},
+};
 use serde_json::json;
 
 use super::*;
@@ -38,7 +43,7 @@ fn an_early_note_gets_in_with_its_profile() {
     let mut publish = |event| outcome(&gateway, &mut filter, &event);
     assert_eq!(publish(Event { kind: 5, id: author(5), ..note("") }), "accepted");
     assert_eq!(publish(note("early")), "waiting");
-    assert_eq!(publish(profile("Alice@Example.com")), "released");
+    assert_eq!(publish(profile("alice@Example.com")), "released");
     assert_eq!(gateway.decision(&note("early").id), Some(Verdict::Accept));
     assert_eq!(gateway.retried(), [by(&author(1))]);
     assert!(matches!(&gateway.requests()[..], [request] if !request.follow_redirects));
@@ -53,14 +58,18 @@ fn an_early_note_gets_in_with_its_profile() {
 fn a_note_without_a_profile_times_out() {
     let (gateway, mut filter) = start();
     assert_eq!(outcome(&gateway, &mut filter, &note("")), "waiting");
-    gateway.pass(state::WAIT_TIMEOUT_S);
+    gateway.pass(Source::OneTime.profile_timeout_s());
     filter.run_jobs();
     assert!(matches!(gateway.decision(&note("").id), Some(Verdict::Reject(_))));
 }
 
 #[test]
 fn a_refresh_holds_nothing_and_outlasts_an_outage() {
-    for (status, body, days) in [(200, names(2), 1), (503, names(1), 8), (404, "<p>".into(), 8)] {
+    for (status, body, days, afterwards) in [
+        (200, names(2), 1, "rejected"),
+        (503, names(1), 8, "waiting"),
+        (404, "<p>".into(), 8, "rejected"),
+    ] {
         let (gateway, mut filter) = start();
         gateway.hold(&profile("alice@example.com"));
         assert_eq!(outcome(&gateway, &mut filter, &note("")), "released");
@@ -69,7 +78,7 @@ fn a_refresh_holds_nothing_and_outlasts_an_outage() {
             gateway.pass(86_400);
             assert_eq!(outcome(&gateway, &mut filter, &note("")), "accepted", "{status}");
         }
-        assert_eq!(outcome(&gateway, &mut filter, &note("")), "rejected", "{status}");
+        assert_eq!(outcome(&gateway, &mut filter, &note("")), afterwards, "{status}");
     }
 }
 
@@ -99,4 +108,139 @@ fn a_full_kv_refuses_no_verified_author() {
     }
     assert_eq!(outcome(&gateway, &mut filter, &profile("alice@example.com")), "released");
     assert_eq!(outcome(&gateway, &mut filter, &note("")), "released");
+}
+
+fn refusal(gateway: &Gateway, filter: &mut Running<Nip05>, event: &Event) -> String {
+    let verdict = filter.publish(event, &[]);
+    filter.run_jobs();
+    match gateway.decision(&event.id).unwrap_or(verdict) {
+        Verdict::Reject(reason) => reason,
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_forms_that_clients_take_are_verified() {
+    let file = |name: &str| json!({"names": {name: author(1).to_uppercase(), "x": 1}}).to_string();
+    for (written, asked, body) in [
+        ("@example.com", "_", file("_")),
+        ("example.com.", "_", file("_")),
+        (" @alice@example.com ", "alice", format!("\u{feff}{}", file("ALICE"))),
+        ("CyBlock@example.com", "CyBlock", file("CyBlock")),
+        ("Alice@example.com", "alice", file("alice")),
+        ("a+b@example.com", "a%2Bb", file("a+b")),
+    ] {
+        let (gateway, mut filter) = start();
+        gateway.set_response(&URL.replace("alice", "Alice"), 200, r#"{"names":{}}"#);
+        gateway.set_response(&URL.replace("alice", asked), 200, &body);
+        assert_eq!(outcome(&gateway, &mut filter, &profile(written)), "released", "{written}");
+    }
+}
+
+#[test]
+fn each_refusal_names_its_cause_also_for_later_notes() {
+    for (name, status, body, cause) in [
+        ("", 200, names(1), "it has none"),
+        ("a b@example.com", 200, names(1), "is not like"),
+        ("alice@example.com", 200, names(2), "another key"),
+        ("alice@example.com", 200, r#"{"names":{}}"#.into(), "does not list"),
+        ("alice@example.com", 200, r#"{"names":{"alice":"npub1x"}}"#.into(), "in hex"),
+        ("alice@example.com", 200, "<p>".into(), "no JSON"),
+        ("alice@example.com", 301, String::new(), "redirects"),
+        ("alice@example.com", 403, String::new(), "status 403"),
+    ] {
+        let (gateway, mut filter) = start();
+        gateway.set_response(URL, status, &body);
+        for event in [profile(name), note("hello")] {
+            let reason = refusal(&gateway, &mut filter, &event);
+            assert!(reason.starts_with("restricted: ") && reason.contains(cause), "{reason}");
+        }
+    }
+}
+
+#[test]
+fn trouble_refuses_no_event_of_a_client() {
+    for error in [http::Error::RateLimited(String::new()), http::Error::Failed(String::new())] {
+        let (gateway, mut filter) = start();
+        gateway.set_http(URL, Err(error));
+        for event in [profile("alice@example.com"), note("")] {
+            assert_eq!(outcome(&gateway, &mut filter, &event), "waiting");
+        }
+        for _ in 0..20 {
+            gateway.pass(3_600);
+            filter.run_jobs();
+        }
+        gateway.set_response(URL, 200, &names(1));
+        filter.run_jobs();
+        assert_eq!(gateway.decision(&note("").id), Some(Verdict::Accept));
+    }
+}
+
+#[test]
+fn events_of_a_stream_leave_the_queue_in_an_outage_and_are_retried_after_it() {
+    let (gateway, mut filter) = start();
+    filter.context.origin.kind = OriginKind::Upstream;
+    gateway.set_response(URL, 503, "");
+    assert_eq!(outcome(&gateway, &mut filter, &profile("alice@example.com")), "waiting");
+    gateway.pass(130);
+    assert!(refusal(&gateway, &mut filter, &note("")).starts_with("error: "));
+
+    gateway.pass(3_600);
+    filter.run_timer();
+    assert_eq!(gateway.retried(), []);
+    gateway.set_response(&URL.replace("alice", "_"), 200, r#"{"names":{}}"#);
+    gateway.pass(400);
+    filter.run_timer();
+    assert_eq!(gateway.retried(), [by(&author(1))]);
+}
+
+#[test]
+fn a_zap_counts_for_its_sender_twice() {
+    let (gateway, mut filter) = start();
+    assert_eq!(outcome(&gateway, &mut filter, &profile("alice@example.com")), "released");
+    let mut zap = |wallet, sender| {
+        outcome(&gateway, &mut filter, &zap_receipt(wallet, &author(sender), &note("my song")))
+    };
+    assert_eq!([zap(50, 1), zap(51, 1), zap(52, 1)], ["accepted", "accepted", "waiting"]);
+    assert_eq!(zap(50, 2), "waiting");
+}
+
+#[test]
+fn moderators_can_report_and_admitted_keys_pass_on_request() {
+    let (gateway, mut filter) = start();
+    let gateway = gateway.with_admitted(&author(1), Admission::Moderator);
+    let report = Event { kind: 1_984, ..note("") };
+    assert_eq!(outcome(&gateway, &mut filter, &report), "accepted");
+    assert_eq!(outcome(&gateway, &mut filter, &Event { pubkey: author(2), ..report }), "waiting");
+    assert_eq!(outcome(&gateway, &mut filter, &note("")), "waiting");
+    let gateway = gateway.with_config("exempt_admitted", true);
+    filter.restart().unwrap();
+    assert_eq!(outcome(&gateway, &mut filter, &note("")), "accepted");
+}
+
+#[test]
+fn an_admitted_key_can_zap_and_ends_the_wait_of_its_notes() {
+    let gateway = start().0.with_config("exempt_admitted", true);
+    let mut filter = gateway.start::<Nip05>().unwrap();
+    let early = note("before I was allowed");
+    assert_eq!(outcome(&gateway, &mut filter, &early), "waiting");
+    let gateway = gateway.with_admitted(&author(1), Admission::Listed);
+    filter.run_jobs();
+    assert_eq!(gateway.decision(&early.id), Some(Verdict::Accept));
+    let receipt = zap_receipt(50, &author(1), &note("my song"));
+    assert_eq!(outcome(&gateway, &mut filter, &receipt), "accepted");
+}
+
+#[test]
+fn the_timer_fails_while_a_chosen_domain_is_down() {
+    for domains in [vec![], vec!["example.com"]] {
+        let gateway = start().0.with_config("domains", &domains);
+        let mut filter = gateway.start::<Nip05>().unwrap();
+        gateway.set_response(URL, 503, "");
+        assert_eq!(outcome(&gateway, &mut filter, &profile("alice@example.com")), "waiting");
+        gateway.pass(130);
+        filter.run_timer();
+        let failures = gateway.log().concat().matches("example.com does not answer").count();
+        assert_eq!(failures, domains.len());
+    }
 }

@@ -14,6 +14,7 @@ use nostr_gateway_plugin::{
     Context, Event, EventFilter, OriginKind, Verdict, config, export_event_filter,
     facts::{self, AuthorClass},
     log, lookup, now, traffic,
+    zaps::{self, ReceiptLimit},
 };
 
 use build::Web;
@@ -34,6 +35,8 @@ struct WebOfTrust {
     /// Those of the settings.
     roots: Vec<Key>,
     owners: Vec<String>,
+    exempts_admitted: bool,
+    receipts: ReceiptLimit,
 }
 
 impl EventFilter for WebOfTrust {
@@ -53,7 +56,15 @@ impl EventFilter for WebOfTrust {
         .check()?;
         let quota = config::optional("exempt_bytes_per_hour")?.unwrap_or(EXEMPT_BYTES_PER_HOUR);
         let (quota, roots) = (Quota::new(quota), reach.roots.clone());
-        let mut plugin = Self { rules, web: Web::new(reach), quota, roots, owners: Vec::new() };
+        let mut plugin = Self {
+            rules,
+            web: Web::new(reach),
+            quota,
+            roots,
+            owners: Vec::new(),
+            exempts_admitted: config::optional("exempt_admitted")?.unwrap_or(false),
+            receipts: ReceiptLimit::default(),
+        };
         plugin.update_roots();
         match plugin.web.is_configured() {
             true => plugin.web.begin(now(), lookup::list_follows),
@@ -77,6 +88,9 @@ impl EventFilter for WebOfTrust {
         if MODERATION.contains(&event.kind) && facts::author_class() != AuthorClass::Stranger {
             return Verdict::Accept;
         }
+        if self.exempts_admitted && facts::admission().is_some() || self.is_zap_from_web(&event) {
+            return Verdict::Accept;
+        }
         let mut fits = || is_stored || self.quota.admits(&event, &self.owners, now);
         // Apps read this before they call a remote wallet. It is stored, so the quota applies.
         if event.kind == traffic::WALLET_INFO
@@ -90,6 +104,14 @@ impl EventFilter for WebOfTrust {
 }
 
 impl WebOfTrust {
+    fn is_zap_from_web(&mut self, event: &Event) -> bool {
+        zaps::request(event).is_some_and(|request| {
+            let is_welcome = self.web.has(&request.pubkey) == Some(true)
+                || self.exempts_admitted && facts::admission_of(&request.pubkey).is_some();
+            is_welcome && self.receipts.admits(event, &request)
+        })
+    }
+
     /// Makes the owners roots. They can change at any time.
     fn update_roots(&mut self) {
         let owners = facts::owners();

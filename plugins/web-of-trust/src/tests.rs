@@ -1,6 +1,6 @@
 //! Tests the whole plugin with the SDK's mock of the gateway.
 
-use nostr_gateway_plugin::testing::{Gateway, author};
+use nostr_gateway_plugin::testing::{Gateway, author, zap_receipt};
 
 use super::*;
 use crate::rules::tests::event;
@@ -49,4 +49,25 @@ fn exempt_kinds_let_no_flood_pass() {
     gateway.pass(3_600);
     let large = Event { content: "x".repeat(100_000), ..event(&stranger, 0, &[]) };
     assert_eq!(accepted(&large, 10), 2);
+}
+
+#[test]
+fn a_zap_counts_for_its_sender_and_admitted_keys_pass_on_request() {
+    let gateway = Gateway::of("plugin.toml").with_owner(&author(1));
+    let gateway = gateway.with_admitted(&author(3), facts::Admission::Listed);
+    gateway.hold(&event(&author(1), 3, &[&["p", &author(2)]]));
+    let mut plugin = gateway.start::<WebOfTrust>().unwrap();
+    let song = nostr_gateway_plugin::testing::note("my song");
+    let mut passes = |wallet, sender| {
+        plugin.evaluate(&zap_receipt(wallet, &author(sender), &song)) == Verdict::Accept
+    };
+    assert_eq!([passes(50, 2), passes(51, 2), passes(52, 2)], [true, true, false]);
+    assert_eq!([passes(50, 1), passes(50, 4)], [true, false]);
+
+    let listed = event(&author(3), 1, &[]);
+    assert_ne!(plugin.evaluate(&listed), Verdict::Accept);
+    let mut plugin = gateway.with_config("exempt_admitted", true).start::<WebOfTrust>().unwrap();
+    assert_eq!(plugin.evaluate(&listed), Verdict::Accept);
+    assert_eq!(plugin.evaluate(&zap_receipt(50, &author(3), &song)), Verdict::Accept);
+    assert_ne!(plugin.evaluate(&event(&author(4), 1, &[])), Verdict::Accept);
 }

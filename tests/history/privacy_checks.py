@@ -5,7 +5,7 @@ from typing import Iterator
 
 from model import NOTE, RELAY_LIST, SECOND_TOPIC, Role
 from snapshot import Case, Snapshot
-from world import World
+from world import SILENT_FRIEND, World
 
 
 def told(world: World) -> Iterator[tuple[str, str]]:
@@ -41,6 +41,12 @@ def told_key(now: Snapshot) -> Iterator[Case]:
     for relay, text in told(world):
         for key, event in authors.items():
             yield Case(key not in text, f"{relay} knows the key of {event.author}", event)
+
+
+def told_admitted(now: Snapshot) -> Iterator[Case]:
+    """No message has a key that is only allowed."""
+    for relay, text in told(now.world):
+        yield Case(now.world.keys[SILENT_FRIEND].public not in text, f"{relay} knows an allowed key", None)
 
 
 def told_hash(now: Snapshot) -> Iterator[Case]:
@@ -123,7 +129,12 @@ def still_hidden(world: World) -> Iterator[Case]:
     return observed(world, "still_hidden")
 
 
-ALWAYS = [told_id, told_key, told_hash, used_private_list]
+def crowded_out(world: World) -> Iterator[Case]:
+    """A limit removes a visitor's notes before that of an allowed key."""
+    return observed(world, "crowded_out")
+
+
+ALWAYS = [told_id, told_key, told_admitted, told_hash, used_private_list]
 # These read what operations have recorded.
 RECORDED = [read_by_removed, read_other_topic, refused_holder, unpaused_admin, passed_on, unannounced_wait]
-RECORDED += [restored_grant, dropped_wait, unreviewed, unshared, still_hidden]
+RECORDED += [restored_grant, dropped_wait, unreviewed, unshared, still_hidden, crowded_out]

@@ -7,6 +7,7 @@ from typing import Callable
 import access_operations as access
 import answer_operations as answers
 import background
+import community_operations as community
 import faulty_operations as faulty
 import member_operations as members
 import operations as op
@@ -62,7 +63,7 @@ def users(world: World) -> None:
     background.begin(world)
     do(world, desktop, op.profile, op.note, op.article, op.article, op.follow, op.visit, access.phone_guest)
     do(world, phone, op.look_up)
-    do(world, server, op.timeline)
+    do(world, server, community.allow_friend, op.timeline)
     do(world, desktop, op.relay_note, op.relay_answer, op.relay_delete, op.relay_unrelated, op.answer, op.delete)
     do(world, desktop, op.relay_note, op.relay_answer, op.answer, op.delete_foreign)
     do(world, server, timelines.late_note, timelines.quote, timelines.mistaken_ban)
@@ -75,7 +76,7 @@ def users(world: World) -> None:
     for function in (op.hide, op.operator_delete):
         await_event(server, world.publish(desktop, GUESTS[1], NOTE, "global"))
         do(world, server, function)
-    do(world, small, op.vanish, op.evict)
+    do(world, small, community.crowd_out, op.vanish, op.evict)
     do(world, phone, op.ban, op.unban, op.add_policy, op.end_policy, op.web_of_trust, op.web_of_trust)
     do(world, server, op.leave, op.rejoin)
 

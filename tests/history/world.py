@@ -31,7 +31,11 @@ RELAY_USERS = [*POSTERS, *REPLIERS, BYSTANDER]
 PHONE_GUEST, PRIVATE_AUTHOR = "guest", "quinn"
 # The owner of the two gateways that the admin removes, a user with only a private relay list, and one under review.
 FRIEND, MENTIONED, NEWCOMER = "fred", "mona", "nick"
+# Two allowed keys, of which one never writes, and a stranger who comes through a tunnel.
+ADMITTED, SILENT_FRIEND, VISITOR = "ada", "silas", "vera"
 OTHER_USERS = [PHONE_GUEST, PRIVATE_AUTHOR, FRIEND, MENTIONED, NEWCOMER, Role.OWNER.value, Role.GUEST.value]
+OTHER_USERS += [ADMITTED, SILENT_FRIEND, VISITOR]
+SMALL_MAX_EVENTS = 12
 
 
 class World:
@@ -83,7 +87,7 @@ class World:
         # By the name of the check that reads them.
         self.observations: defaultdict[str, list[Observation]] = defaultdict(list)
         self.small.evicted_kinds = [NOTE, DELETION]
-        self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = 12 }}]"
+        self.small.settings["retention"] = f"[{{ kinds = {self.small.evicted_kinds}, max_events = {SMALL_MAX_EVENTS} }}]"
         self.invite, self.admin_key, self.partitioned_at = "", "", 0.0
         # The earlier invites, newest first. A removal ends them.
         self.old_invites: list[str] = []

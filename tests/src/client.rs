@@ -76,10 +76,15 @@ impl RawClient {
 
     /// Connects from 127.0.0.2, like a local program beside a proxy that uses 127.0.0.1.
     pub async fn connect_beside_proxy(url: &str) -> Self {
+        Self::connect_from([127, 0, 0, 2], url).await
+    }
+
+    /// Connects from this loopback address.
+    pub async fn connect_from(source: [u8; 4], url: &str) -> Self {
         let request = url.into_client_request().unwrap();
         let address = request.uri().authority().unwrap().as_str().parse().unwrap();
         let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+        socket.bind((source, 0).into()).unwrap();
         let connected = tokio::time::timeout(REPLY_TIMEOUT, async {
             let stream = MaybeTlsStream::Plain(socket.connect(address).await?);
             tokio_tungstenite::client_async(request, stream).await

@@ -125,7 +125,7 @@ async fn the_blocklist_keeps_its_last_good_list_across_a_restart() {
     for _ in 0..2 {
         gateway.interrupt().await;
         gateway = gateway.restart().await;
-        gateway.log_line(SOON, |line| line.contains("the file is HTML")).await;
+        gateway.log_line(SOON, |line| line.contains("the file is a web page")).await;
         let mut client = connect(&gateway).await;
         client.publish_rejected(&events::note(&spammer, "hello"), "blocked").await;
         client.publish_accepted(&note("sorry")).await;

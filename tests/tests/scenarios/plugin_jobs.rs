@@ -157,3 +157,23 @@ async fn background_work_goes_on_after_a_flood_and_a_panic() {
     assert_eq!(in_job(&mut client, "reevaluate").await, "true");
     poll_until("hidden", SOON, async || (!is_stored(&mut client, &spam).await).then_some(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shadow_mode_logs_what_a_job_would_decide() {
+    let gateway = install(builder(), &["one"], &[]).start().await;
+    run(&gateway, "plugin set one shadow=true").await;
+    let mut client = connect(&gateway).await;
+    for text in ["now set good release", "now set bad reject", "wait good", "wait bad"] {
+        client.publish_accepted(&note(text)).await;
+    }
+    poll_until("both verdicts are logged", SOON, async || {
+        let log = gateway.command(&["plugin", "log", "one", "--json"]).await.json();
+        let has = |action: &str, content: &str| {
+            let mut entries = log["entries"].as_array().unwrap().iter();
+            entries.any(|one| one["action"] == action && one["case"]["event"]["content"] == content)
+        };
+        (has("release", "wait good") && has("reject", "wait bad")).then_some(())
+    })
+    .await;
+    assert_eq!(client.count(&[json!({"kinds": [1]})]).await, 4);
+}

@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use nostr_gateway_tests::{Gateway, GatewayBuilder, poll_until};
+use serde_json::{Map, Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::TcpListener,
@@ -86,4 +87,65 @@ async fn edited_data_reloads_the_plugin_and_survives_other_versions() {
     assert_eq!(contents(), ["own", "own", "2"]);
     run(&gateway, "plugin rollback rate-limit").await;
     assert_eq!(contents(), ["own", "own", "1"]);
+}
+
+/// Writes a version of a plugin with these settings, whose schema allows no others. Returns its folder.
+fn write_version(gateway: &Gateway, version: u8, settings: &[(&str, &str)]) -> String {
+    let folder = gateway.config_file().with_file_name("mine");
+    fs::create_dir_all(&folder).unwrap();
+    let component = include_bytes!("../../../plugins/rotate-by-age/rotate-by-age.wasm");
+    fs::write(folder.join("mine.wasm"), component).unwrap();
+    let mut properties =
+        Map::from_iter(settings.iter().map(|(name, _)| (name.to_string(), json!({}))));
+    let is_later = version > 1;
+    properties.insert(
+        "table".to_owned(),
+        json!({"properties": {"old": {}}, "additionalProperties": is_later}),
+    );
+    let schema = json!({"type": "object", "additionalProperties": false, "properties": properties});
+    fs::write(folder.join("schema.json"), schema.to_string()).unwrap();
+    let config = Vec::from_iter(settings.iter().map(|(name, value)| format!("{name} = {value}\n")));
+    let manifest = format!(
+        "id = 'mine'\nversion = '{version}.0.0'\nworld = 'secret-rotation'\nfile = 'mine.wasm'\n\
+         config_schema = 'schema.json'\ncapabilities = ['log', 'config']\n[config]\n{}",
+        config.concat()
+    );
+    fs::write(folder.join("plugin.toml"), manifest).unwrap();
+    folder.display().to_string()
+}
+
+async fn settings(gateway: &Gateway) -> Value {
+    gateway.command(&["plugin", "config", "mine", "--json"]).await.json()["values"].take()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_package_has_no_secret_settings() {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
+    let all = [
+        ("max_age", "86400"),
+        ("api_key", "'abc'"),
+        ("store", "'postgres://me:abc@db/x'"),
+        ("# old_token", "'abc'"),
+        ("server", "{ port = 1, token = 'abc' }"),
+    ];
+    let packed =
+        gateway.command(&["plugin", "pack", &write_version(&gateway, 1, &all), "--json"]).await;
+    assert!(packed.stderr.contains("api_key, server.token, store, old_token"), "{packed:?}");
+    run(&gateway, &format!("plugin add {}", packed.json()["file"].as_str().unwrap())).await;
+    let manifest = fs::read_to_string(gateway.data_dir().join("plugins/mine/plugin.toml")).unwrap();
+    assert!(!manifest.contains("abc"), "{manifest}");
+    assert_eq!(settings(&gateway).await, json!({"max_age": 86_400, "server": {"port": 1}}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_leaves_out_only_the_settings_that_its_version_does_not_take() {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
+    let all = [("max_age", "86400"), ("table", "{ old = 1 }"), ("grace", "600")];
+    run(&gateway, &format!("plugin add {}", write_version(&gateway, 1, &all[..2]))).await;
+    run(&gateway, &format!("plugin add {} --replace", write_version(&gateway, 2, &all))).await;
+    run(&gateway, "plugin config mine max_age=90000 grace=60 table.old=2 table.new=3").await;
+    assert!(
+        run(&gateway, "plugin rollback mine").await.contains("does not take: grace, table.new")
+    );
+    assert_eq!(settings(&gateway).await, json!({"max_age": 90_000, "table": {"old": 2}}));
 }

@@ -3,11 +3,19 @@
 use std::{process::Command, time::Duration};
 
 use nostr_gateway::pipeline::problems::ProblemCode;
-use nostr_gateway_tests::{GatewayBuilder, RawClient, WebServer, events, http, tls::Certificate};
+use nostr_gateway_tests::{
+    Gateway, GatewayBuilder, RawClient, WebServer, events, http, tls::Certificate,
+};
+use nostr_sdk::Keys;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use serde_json::json;
 
 use super::support::{Clock, Ended, HOUR_S, codes, listed, run};
-use crate::GATEWAY;
+use crate::{
+    GATEWAY,
+    common::sharing::npub,
+    hosting_friends::{for_friends, visitor_as},
+};
 
 /// Makes the server answer with the current time.
 fn set_date(server: &WebServer) {
@@ -74,6 +82,27 @@ pub async fn a_tunnel_gets_its_own_port() -> [Ended; 1] {
     let url = format!("ws://{}", url.trim_start_matches("ws://"));
     RawClient::try_connect_with(&url, &visitor).await.unwrap();
     [tunnel.ends(&gateway).await]
+}
+
+pub async fn friends_get_private_drafts() -> [Ended; 1] {
+    let (author, friend) = (Keys::generate(), Keys::generate());
+    let mut gateway = for_friends(&[&author]).set("access", "read", "'list'").start().await;
+    let draft = events::event(&author, 31_234, "sealed", &[&["d", "1"]], events::now());
+    visitor_as(&gateway, &author).await.publish_accepted(&draft).await;
+    let reads = async |gateway: &Gateway, keys: &Keys| {
+        let filters = [json!({"ids": [draft.id.to_hex()]})];
+        !visitor_as(gateway, keys).await.stored_ids(&filters).await.is_empty()
+    };
+    assert_eq!(codes(&gateway).await, []);
+    run(&gateway, &format!("allow {}", npub(&friend))).await;
+    assert!(reads(&gateway, &friend).await);
+
+    let mut shared = listed(&gateway, ProblemCode::DraftsShared, "", "2 listed keys").await;
+    shared.run_command(&gateway).await;
+    gateway.interrupt().await;
+    let gateway = gateway.restart_with(|old| old.set("access", "private_drafts", "true")).await;
+    assert!(reads(&gateway, &author).await && !reads(&gateway, &friend).await);
+    [shared.ends(&gateway).await]
 }
 
 pub async fn a_configuration_is_corrected_and_applied() -> [Ended; 2] {

@@ -40,6 +40,7 @@ table! {
     machine::a_wrong_clock_is_set => ClockWrong;
     machine::certificates_are_renewed => TlsFailing, CertificateExpiring;
     machine::a_tunnel_gets_its_own_port => TunnelDetected;
+    machine::friends_get_private_drafts => DraftsShared;
     machine::a_configuration_is_corrected_and_applied => ConfigInvalid, RestartNeeded;
     quiet::an_offline_machine_has_one_line => Offline;
 
@@ -73,6 +74,8 @@ table! {
 
     plugins::a_plugin_is_mended => PluginDown, PluginUpdateRefused, PluginFailing;
     plugins::a_blocklist_gets_its_list => PluginIneffective, DownloadFailing;
+    plugins::a_list_is_corrected => PluginWarning;
+    plugins::a_private_address_is_granted => PrivateAddress;
     plugins::a_timer_gets_its_counter_back => JobFailing;
     plugins::a_full_review_queue_is_worked_off => QueueFull;
     plugins::old_held_events_are_decided => ReviewWaiting, JobWaiting;

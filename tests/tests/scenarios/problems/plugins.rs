@@ -9,7 +9,7 @@ use nostr_sdk::Keys;
 use super::support::{DAY_S, Ended, HOUR_S, MINUTE, after_running_for, codes, listed, run};
 use crate::{
     common::plugin_host::{fixture, note},
-    plugin_jobs::{ask, builder, connect, hold, install, wait_until_stored},
+    plugin_jobs::{ask, builder, connect, hold, in_job, install, wait_until_stored},
     plugin_review::with_plugin,
 };
 
@@ -59,7 +59,6 @@ pub async fn a_plugin_is_mended() -> [Ended; 3] {
 pub async fn a_blocklist_gets_its_list() -> [Ended; 2] {
     let server = WebServer::start().await;
     let gateway = builder().install_shipped_plugin("blocklist", "", &["downloads"]).start().await;
-    // Unlike `plugin config`, this does not compile the component again.
     let file = gateway.data_dir().join("plugins/blocklist/plugin.toml");
     let manifest = fs::read_to_string(&file).unwrap();
     let set_list = |url: &str| replace(&file, format!("{manifest}lists = ['{url}']").as_bytes());
@@ -76,6 +75,40 @@ pub async fn a_blocklist_gets_its_list() -> [Ended; 2] {
     gateway.log_line(MINUTE, |line| line.contains("uses a new copy")).await;
     connect(&gateway).await.publish_rejected(&note("casino"), "blocked").await;
     [idle, failing.ends(&gateway).await]
+}
+
+pub async fn a_list_is_corrected() -> [Ended; 1] {
+    let server = WebServer::start().await;
+    let url = server.set("/list", "200 OK", "||casino.example^\n/banner/*/img^\n");
+    let builder = builder().install_shipped_plugin(
+        "blocklist",
+        &format!("lists = ['{url}']"),
+        &["downloads"],
+    );
+    let gateway = builder.start().await;
+    let mut warning = listed(&gateway, ProblemCode::PluginWarning, "blocklist", "1 line").await;
+    connect(&gateway).await.publish_rejected(&note("https://casino.example/a"), "blocked").await;
+    warning.run_command(&gateway).await;
+    let corrected = server.set("/corrected", "200 OK", "||casino.example^\n");
+    run(&gateway, &format!("plugin config blocklist lists={corrected}")).await;
+    [warning.ends(&gateway).await]
+}
+
+pub async fn a_private_address_is_granted() -> [Ended; 1] {
+    let server = WebServer::start().await;
+    let page = server.set("/", "200 OK", "hello").replace("127.0.0.1", "localhost");
+    let gateway = install(builder(), &["one"], &["http", "private-data"]).start().await;
+    let mut client = connect(&gateway).await;
+    // A stranger may choose this host, so it must not become advice.
+    assert!(in_job(&mut client, &format!("fetch {page}?stranger")).await.contains("Denied"));
+    assert_eq!(codes(&gateway).await, []);
+    run(&gateway, &format!("plugin config one server={page}")).await;
+    assert!(in_job(&mut client, &format!("fetch {page}?operator")).await.contains("Denied"));
+
+    let mut private = listed(&gateway, ProblemCode::PrivateAddress, "one", "localhost").await;
+    private.run_command(&gateway).await;
+    assert_eq!(in_job(&mut client, &format!("fetch {page}")).await, "200 hello");
+    [private.ends(&gateway).await]
 }
 
 /// The fixture's timer increments a counter, which fails while the key has another value.

@@ -157,7 +157,8 @@ pub fn assert_sound(what: &str, data_dir: &Path, ledger: &Ledger, accepted: &Ids
 /// original is left for the gateway to recover.
 pub fn copy(data_dir: &Path) -> TempDir {
     let copy = TempDir::with_prefix("nostr-gateway-copy-").unwrap();
-    for name in ["gateway.db", "gateway.db-wal"] {
+    // The first write to a new database has a rollback journal.
+    for name in ["gateway.db", "gateway.db-wal", "gateway.db-journal"] {
         if data_dir.join(name).exists() {
             fs::copy(data_dir.join(name), copy.path().join(name)).unwrap();
         }

@@ -4,6 +4,8 @@ UPDATE held_events SET is_trusted = EXISTS (
     SELECT 1 FROM events
     WHERE substr(events.id, 1, 8) = substr(held_events.id, 1, 8) AND events.id = held_events.id AND writer IS NULL
 );
+ALTER TABLE review_queue ADD COLUMN is_trusted INTEGER NOT NULL DEFAULT 0;
+UPDATE review_queue SET is_trusted = origin IN ('client', 'import') AND writer IS NULL;
 
 -- Each source has a share of the queue for jobs.
 CREATE INDEX review_queue_by_source ON review_queue (waiting ->> 'source', bytes);

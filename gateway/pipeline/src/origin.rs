@@ -106,6 +106,19 @@ impl Origin {
         self
     }
 
+    /// The same origin, for a held event whose own client was or was not a local user.
+    pub(crate) fn with_local_user(mut self, is_local_user: bool) -> Self {
+        if let Self::Client { viewer, .. } = &mut self {
+            *viewer = Arc::new(Viewer::clone(viewer).with_local_user(is_local_user));
+        }
+        self
+    }
+
+    /// Whether the event is from a program on this machine, or from the operator's file.
+    pub(crate) fn is_trusted(&self) -> bool {
+        matches!(self, Self::Import) || self.viewer().is_some_and(Viewer::is_local_user)
+    }
+
     /// Whether it stands for an unknown client, as [`Self::of_log_name`] returns one.
     pub fn is_from_log(&self) -> bool {
         matches!(self, Self::Client { connection: 0, address, .. } if *address == Ipv6Addr::UNSPECIFIED)

@@ -24,6 +24,8 @@ pub struct PendingReview {
     pub placement: Placement,
     /// Unix seconds.
     pub received_at: u64,
+    /// A program on this machine has published it, or the operator has imported it.
+    pub is_trusted: bool,
     /// `None` if it waits only for the operator.
     pub waiting: Option<Waiting>,
 }

@@ -68,6 +68,8 @@ pub struct Viewer {
     /// For queries of the gateway itself, whose results no client or relay gets.
     sees_hidden: bool,
     is_outsider: bool,
+    /// Set if this viewer only submits what another client has published.
+    was_local_user: Option<bool>,
 }
 
 /// What a client's request says about its software. Only plugins use it.
@@ -316,8 +318,12 @@ impl Viewer {
     }
 
     /// Whether the authors that it publishes for are users of this machine.
-    pub const fn is_local_user(&self) -> bool {
-        self.is_trusted() && !self.is_outsider
+    pub fn is_local_user(&self) -> bool {
+        self.was_local_user.unwrap_or(self.is_trusted() && !self.is_outsider)
+    }
+
+    pub(super) fn with_local_user(self, is_local_user: bool) -> Self {
+        Self { was_local_user: Some(is_local_user), ..self }
     }
 
     /// Whether it may not write, except for the event at hand (`access.open_to_replies`).

@@ -157,9 +157,9 @@ fn has_room(connection: &Connection, review: &PendingReview) -> rusqlite::Result
 
 /// Adds an event whatever the limits are, unless it is in the queue.
 pub(crate) fn put(connection: &Connection, review: &PendingReview) -> rusqlite::Result<()> {
-    let PendingReview { event, reason, origin, placement, received_at, waiting } = review;
-    let sql =
-        "INSERT OR IGNORE INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)";
+    let PendingReview { event, reason, origin, placement, received_at, is_trusted, waiting } =
+        review;
+    let sql = "INSERT OR IGNORE INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)";
     connection.prepare_cached(sql)?.execute((
         event.id.0,
         event.pubkey.0,
@@ -172,6 +172,7 @@ pub(crate) fn put(connection: &Connection, review: &PendingReview) -> rusqlite::
         &**event.json(),
         placement.writer.map(|writer| writer.0),
         waiting.as_ref().map(|waiting| serde_json::json!(waiting).to_string()),
+        is_trusted,
     ))?;
     Ok(())
 }
@@ -241,6 +242,8 @@ pub(crate) fn read(row: &Row<'_>) -> rusqlite::Result<PendingReview> {
         reason: row.get("reason")?,
         origin: row.get("origin")?,
         received_at: row.get::<_, i64>("received_at")?.cast_unsigned(),
+        // A restore may set aside a database of an earlier format.
+        is_trusted: row.get("is_trusted").unwrap_or(false),
         waiting: waiting(row)?,
         event,
     })

@@ -9,6 +9,7 @@ use crate::{
         plugin_web_of_trust::{SOON, hex},
         sharing::{builder, npub},
     },
+    plugin_review::with_plugin,
     private_people::run,
 };
 
@@ -146,4 +147,18 @@ async fn the_gift_wraps_of_an_admitted_client_need_no_quota() {
     };
     poll_until("the web is loaded", SOON, is_refused).await;
     visitor_as(&gateway, &friend).await.publish_accepted(&events::wrap_for(&friend)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_approval_makes_no_visitor_a_local_user() {
+    let builder = with_plugin("").default_sharing("town").open_access();
+    let builder = builder.set("relay", "url", &format!("'{URL}'"));
+    let gateway = builder.set("relay", "proxy_listen", "['127.0.0.1:0']").start().await;
+    let author = Keys::generate();
+    let [held, later] = ["hold this", "later"].map(|text| events::note(&author, text));
+    let mut client = visitor_as(&gateway, &author).await;
+    client.publish_rejected(&held, "blocked").await;
+    run(&gateway, &format!("review approve {}", held.id)).await;
+    client.publish_accepted(&later).await;
+    assert_eq!(budget_of(&gateway, &later), Some("remote"));
 }

@@ -69,7 +69,8 @@ impl Ingest {
         held: PendingReview,
         origin: Origin,
     ) -> Result<Outcome, StoreError> {
-        let PendingReview { event, placement, waiting, .. } = held;
+        let PendingReview { event, placement, waiting, is_trusted, .. } = held;
+        let origin = origin.with_local_user(is_trusted);
         if placement.audience == Audience::Private
             && !self.routing.private.are_all_private(&placement.topics)
         {

@@ -3,7 +3,7 @@
 use nostr_gateway_protocol::{TopicName, kinds};
 
 use super::{Placing, WAITING};
-use crate::{Audience, LocalReason, Placement, SharingRule, Target, Viewer};
+use crate::{Audience, LocalReason, Placement, SharingRule, Target};
 
 /// The sharing of an event that stays local first: its client may prove to be a cache or send the same event to a
 /// private topic, or it may answer a private event. Unrelated to a plugin's [`crate::Decision::Hold`].
@@ -16,7 +16,7 @@ pub struct DeferredSharing {
     pub topics: Vec<TopicName>,
     /// `None` if it is due after some seconds.
     pub awaits: Option<Awaited>,
-    /// A program on this machine has published it.
+    /// A program on this machine has published it, or the operator has imported it.
     pub is_trusted: bool,
 }
 
@@ -64,9 +64,7 @@ impl Placing<'_> {
             then: wanted.audience,
             topics: wanted.topics.clone(),
             awaits,
-            // After a review, the origin no longer describes the event's own client.
-            is_trusted: !self.way.target.is_decided()
-                && self.client().is_some_and(Viewer::is_local_user),
+            is_trusted: self.way.origin.is_trusted(),
         };
         (now, Some(deferred))
     }

@@ -182,6 +182,7 @@ fn hold_for_review(deciding: PendingDecision, reason: String, effects: Effects, 
     let source = Waiting::source_of(&event, &way.origin);
     let waiting = (!waiting.jobs.is_empty()).then_some(Waiting { account, source, ..waiting });
     let review = PendingReview {
+        is_trusted: way.origin.is_trusted(),
         event: Event::clone(&event),
         reason,
         origin,

@@ -266,6 +266,7 @@ fn as_held(event: &Event, context: &Context<'_>) -> PendingReview {
         origin: context.origin.log_name(),
         placement: Placement::new(Audience::Isolated, context.topics.to_vec()),
         received_at: context.received_at,
+        is_trusted: false,
         waiting: None,
     }
 }

@@ -93,6 +93,7 @@ fn move_to_review(
         return Ok(false);
     }
     let review = PendingReview {
+        is_trusted: false,
         event: remove::read_event(connection, row)?,
         reason: FROM_REMOVED_MEMBER.to_owned(),
         origin: event_rows::origin_of(connection, row)?,

@@ -19,7 +19,7 @@ use nostr_gateway_pipeline::{
     refusals::Cause,
 };
 use nostr_gateway_protocol::{
-    Event, EventId, Prefix, PublicKey, TopicName, compute_id, context::has_context, kinds,
+    Event, EventId, PublicKey, TopicName, compute_id, context::has_context, kinds,
 };
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
@@ -99,13 +99,9 @@ impl IntakeStats {
         self.junk.0.store(0, Ordering::Relaxed);
     }
 
-    /// Counts a held event that no longer waits for a job.
-    pub fn count_end_of_wait(&self, is_stored: bool) {
-        if is_stored {
-            self.new.fetch_add(1, Ordering::Relaxed);
-        } else {
-            *self.refused.lock().entry(Prefix::Blocked.as_str()).or_default() += 1;
-        }
+    /// Counts an event that a job has released. It was counted as refused when it arrived.
+    pub fn count_release(&self) {
+        self.new.fetch_add(1, Ordering::Relaxed);
     }
 
     fn count(&self, outcome: &Outcome) {
@@ -389,12 +385,11 @@ impl IntakeSource {
         let (outcome, remark) = submitted.await;
         let is_stored =
             matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_) | Outcome::Duplicate);
-        // It is counted when it leaves the queue.
-        let is_followed = matches!(outcome, Outcome::Refused(Cause::Review, _))
-            && outcome.is_settled()
-            && self.demand.is_some();
+        let is_held = matches!(outcome, Outcome::Refused(Cause::Review, _)) && outcome.is_settled();
         match (&self.context, &outcome, note, cost) {
-            (_, _, note, _) if is_followed => self.waiting.add(WaitingEvent { id, person, note }),
+            (_, _, note, _) if is_held && self.demand.is_some() => {
+                self.waiting.add(WaitingEvent { id, person, note })
+            }
             (Some(context), Outcome::Stored(_) | Outcome::AddedToTopic(_), _, Some(cost)) => {
                 context.record_stored(cost)
             }
@@ -407,11 +402,7 @@ impl IntakeSource {
         {
             latest_posts.record(&self.url, pubkey, created_at.min(unix_now()));
         }
-        if is_followed {
-            self.taken.junk.count(&outcome);
-        } else {
-            self.taken.count(&outcome);
-        }
+        self.taken.count(&outcome);
         (self.observer)(&outcome);
         if can_skip_repeat(&outcome, is_hidden || remark.is_some() && !is_copy, is_early) {
             self.refusals.insert(rules, &self.url, &id);
@@ -440,7 +431,7 @@ fn can_skip_repeat(outcome: &Outcome, is_private: bool, is_early: bool) -> bool 
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_protocol::Reason;
+    use nostr_gateway_protocol::{Prefix, Reason};
 
     use super::*;
 

@@ -129,11 +129,11 @@ impl UpstreamRelay {
             let names = ended.map(|id| Reference::Id(*id)).collect();
             let stored = self.backfill.reader.referenced(names).await?;
             for (id, event) in followed.events.extract_if(|id, _| !waiting.contains(id)) {
-                let is_stored = !stored.of(&Reference::Id(id)).is_empty();
-                self.source.taken.count_end_of_wait(is_stored);
-                if let Some((context, note)) = self.source.context.as_ref().zip(event.note)
-                    && is_stored
-                {
+                if stored.of(&Reference::Id(id)).is_empty() {
+                    continue;
+                }
+                self.source.taken.count_release();
+                if let Some((context, note)) = self.source.context.as_ref().zip(event.note) {
                     context.add_note(note);
                 }
             }

@@ -35,11 +35,15 @@ async fn repeated_sync_transfers_nothing_despite_different_rules() {
         .start()
         .await;
     let keys = Keys::generate();
+    // What a plugin refuses is fetched again after five seconds if the author is known, as `keys` is at both
+    // gateways. Each of these authors is a stranger where it is refused, so its retry waits for a minute.
+    let user_of_a = Keys::generate();
+    let user_of_b = Keys::generate();
     let now = events::now();
     let at_a = [
         events::event(&keys, 1, "plain", &[], now - 500),
         events::event(&keys, 1, "from the near future", &[], now + 600),
-        events::event(&keys, 1, "forbiddenatb", &[], now - 400),
+        events::event(&user_of_a, 1, "forbiddenatb", &[], now - 400),
         events::event(&keys, 1, "old", &[], now - 100_000),
         events::event(&keys, 0, "{}", &[], now - 200_000),
         events::event(&banned, 1, "banned at B", &[], now - 300),
@@ -64,7 +68,7 @@ async fn repeated_sync_transfers_nothing_despite_different_rules() {
     let key = json!([barred.public_key().to_hex()]);
     call(&b, &admin, "banpubkey", key.clone()).await;
     let at_b = [
-        events::event(&keys, 1, "onlyforb", &[], now - 700),
+        events::event(&user_of_b, 1, "onlyforb", &[], now - 700),
         events::event(&keys, 30_023, "v2", &[&["d", "x"]], now - 40),
         events::event(&keys, 1, "plain too", &[], now - 30),
     ];

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
-use nostr_gateway_sys::backoff::doubled;
+use nostr_gateway_sys::backoff::{doubled, with_jitter};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
@@ -34,11 +34,6 @@ pub enum RunEnd {
     Undecided,
     /// Events wait, because the gateway's own rate limit has kept a request back.
     RateLimited,
-}
-
-/// A pause that is up to a quarter shorter, so that what has failed together is not retried together.
-pub fn with_jitter(pause: Duration) -> Duration {
-    pause.mul_f64(rand::random_range(0.75..=1.0))
 }
 
 #[derive(Debug, Default)]

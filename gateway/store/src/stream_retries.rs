@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::{EventId, Filter};
-use nostr_gateway_sys::{backoff::doubled, clock::unix_now};
+use nostr_gateway_sys::{
+    backoff::{doubled, with_jitter},
+    clock::unix_now,
+};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use crate::{Store, event_rows};
@@ -18,6 +21,14 @@ const FIRST_BACKOFF: Duration = Duration::from_secs(3_600);
 const MAX_BACKOFF: Duration = Duration::from_secs(7 * 86_400);
 /// After about a month, only the plugin's request brings an event back.
 const MAX_TRIES: u32 = 11;
+
+/// Returns the pause before an undecided event is fetched again. `None` after the last try.
+fn backoff(tries: u32) -> Option<Duration> {
+    if tries >= MAX_TRIES {
+        return None;
+    }
+    Some(with_jitter(doubled(FIRST_BACKOFF, tries, MAX_BACKOFF)))
+}
 
 /// Records the refusal of an event that is still in the review queue.
 pub(crate) fn record(
@@ -33,12 +44,8 @@ pub(crate) fn record(
         .query_row([id.0], |row| row.get(0))
         .optional()?;
     let tries = tries.unwrap_or(0);
-    let due_at = (is_undecided && tries < MAX_TRIES).then(|| {
-        let backoff_s = doubled(FIRST_BACKOFF, tries, MAX_BACKOFF).as_secs();
-        // The id is a hash, so it serves as jitter.
-        let jitter_s = backoff_s * u64::from(id.0[31]) / 1_024;
-        (unix_now() + backoff_s - jitter_s).cast_signed()
-    });
+    let pause = if is_undecided { backoff(tries) } else { None };
+    let due_at = pause.map(|pause| (unix_now() + pause.as_secs()).cast_signed());
     connection
         .prepare_cached(
             "REPLACE INTO upstream_retries (origin, id, plugin, pubkey, created_at, tries, due_at) \
@@ -123,4 +130,14 @@ impl Store {
         }
         Ok(())
     }
+}
+
+#[test]
+fn the_backoff_doubles_from_an_hour_to_a_week_and_then_ends() {
+    for (tries, hours) in (0..).zip([1, 2, 4, 8, 16, 32, 64, 128, 168, 168, 168]) {
+        let longest = Duration::from_secs(hours * 3_600);
+        let pause = backoff(tries).unwrap();
+        assert!((longest * 3 / 4..=longest).contains(&pause), "{tries}: {pause:?}");
+    }
+    assert_eq!(backoff(11), None);
 }

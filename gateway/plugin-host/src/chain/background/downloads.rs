@@ -10,17 +10,14 @@ use std::{
 use futures_util::future::join_all;
 use nostr_gateway_pipeline::http::parse_url;
 use nostr_gateway_protocol::Filter;
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::{backoff::with_jitter, files};
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep_until},
 };
 
 use super::{BackgroundWork, Work, on_own_thread};
-use crate::{
-    job_queue::with_jitter,
-    wasm::{bindings::nostr_gateway::plugin::log::Level, capabilities::downloads::path},
-};
+use crate::wasm::{bindings::nostr_gateway::plugin::log::Level, capabilities::downloads::path};
 
 const INTERVAL_S: u64 = 3_600;
 /// After a failed request. It doubles up to the interval.

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_protocol::{TopicName, hex};
+use nostr_gateway_protocol::{Event, PublicKey, TopicName, hex, kinds};
 use serde::{Deserialize, Serialize};
 
 use super::{Role, Viewer};
@@ -129,6 +129,17 @@ impl Origin {
         match self {
             Self::Client { viewer, .. } => Some(viewer),
             _ => None,
+        }
+    }
+
+    /// The authenticated keys of the client that sends a gift wrap, whose own key is random. Empty for other
+    /// events.
+    pub fn wrap_senders(&self, event: &Event) -> Vec<PublicKey> {
+        match self.viewer() {
+            Some(viewer) if event.kind == kinds::GIFT_WRAP => {
+                viewer.keys().iter().copied().collect()
+            }
+            _ => Vec::new(),
         }
     }
 

@@ -33,8 +33,8 @@ pub use cost::{DISCARDED_ID_COST, cost};
 pub use meter::Meter;
 
 use crate::{
-    Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target, owners::MAX_FRESH_AGE_S,
-    refusals::Cause, retry::Retries,
+    Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target, Viewer,
+    owners::MAX_FRESH_AGE_S, refusals::Cause, retry::Retries,
 };
 
 const OVER_BUDGET: &str = "over the budget for strangers (budget.strangers_bytes)";
@@ -153,13 +153,13 @@ impl Budgets {
         account.for_class(self.class_of(author))
     }
 
-    /// Whether a client that has authenticated with an admitted key sends a gift wrap, whose own key is random.
+    /// Whether a client that has authenticated with an admitted key sends a gift wrap.
     fn is_wrap_of_admitted(&self, Candidate { event, origin, .. }: &Candidate) -> bool {
-        event.kind == kinds::GIFT_WRAP
-            && origin.viewer().is_some_and(|viewer| {
-                !viewer.is_outsider()
-                    && viewer.keys().iter().any(|key| self.authors().is_admitted(key))
-            })
+        // What an outsider sends always counts in a budget.
+        if origin.viewer().is_some_and(Viewer::is_outsider) {
+            return false;
+        }
+        origin.wrap_senders(event).iter().any(|key| self.authors().is_admitted(key))
     }
 
     /// Returns the previous level.

@@ -1,7 +1,7 @@
 //! Converts events and their context to the WIT records that plugins get.
 
 use nostr_gateway_pipeline::{Context, Direction, Origin, PeerId};
-use nostr_gateway_protocol::{Event, Filter, TopicName, kinds};
+use nostr_gateway_protocol::{Event, Filter, TopicName};
 use serde_json::{Map, Value, json};
 
 use super::{bindings::nostr_gateway::plugin::types, capabilities::Facts};
@@ -36,15 +36,10 @@ impl<'a> LoweredEvent<'a> {
         };
         // Events from the log have no peer.
         let neighbor = origin.peer().map(|(_, peer)| peer).filter(|peer| *peer != PeerId([0; 32]));
-        let wrap_sender = origin.viewer().filter(|_| event.kind == kinds::GIFT_WRAP);
         Self {
             facts: Facts {
                 author: Some(event.pubkey),
-                wrap_senders: wrap_sender
-                    .iter()
-                    .flat_map(|viewer| viewer.keys())
-                    .copied()
-                    .collect(),
+                wrap_senders: origin.wrap_senders(event),
                 neighbor,
                 headers: origin.viewer().and_then(|viewer| viewer.headers().cloned()),
                 ..Facts::default()

@@ -9,12 +9,15 @@ use super::{
 };
 use crate::{accounts, totals::Total};
 
-const PARTS: u64 = 4;
-
 /// Each hour has its own account, so the last arrivals of the busiest hours come last.
 const SELECT: &str = "SELECT row, kind, octet_length(json) \
      FROM accounts CROSS JOIN events USING (account) WHERE pool = ?1 \
      ORDER BY row_number() OVER (PARTITION BY account ORDER BY row), row DESC";
+
+/// Returns the share of a limit within which messages count as kept.
+pub(super) const fn share_of(limit: u64) -> u64 {
+    limit / 4
+}
 
 /// Removes such messages until their number or size reaches `max`.
 pub(super) fn remove(evictor: &impl Evictor, rule: &Rule, max: Total) -> Result<Total, StoreError> {
@@ -40,7 +43,7 @@ pub(super) fn remove(evictor: &impl Evictor, rule: &Rule, max: Total) -> Result<
 /// The rows and sizes of the messages beyond the share, those to be removed first at the end.
 fn excess(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<Vec<(i64, Total)>> {
     let database = evictor.database();
-    let exceeds = |used: u64, limit: u64| limit != 0 && used > limit / PARTS;
+    let exceeds = |used: u64, limit: u64| limit != 0 && used > share_of(limit);
     let is_beyond_share = |total: Total| {
         exceeds(total.events, rule.config.max_events) || exceeds(total.bytes, rule.config.max_bytes)
     };

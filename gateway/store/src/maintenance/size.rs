@@ -20,6 +20,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 use super::{
     CHUNK, Maintenance,
     eviction::evict_by_arrival,
+    excess_messages,
     hidden_first::HiddenPass,
     rule::{Rule, leaves_room},
     selection::{Evictor, remove_oldest},
@@ -220,8 +221,9 @@ impl Maintenance {
             let excess = accounts.iter().map(|used| used.bytes).sum::<u64>().saturating_sub(above);
             evict_by_arrival(self, accounts, over.max(max_bytes / 100).min(excess), "size")
         };
-        // Anyone can send messages, so those beyond a quarter of the limit are evicted early.
-        let pools = [(Pool::Existing, 0), (Pool::Strangers, 0), (Pool::Messages, max_bytes / 4)];
+        // Anyone can send messages, so those beyond their share of the limit are evicted early.
+        let share = excess_messages::share_of(max_bytes);
+        let pools = [(Pool::Existing, 0), (Pool::Strangers, 0), (Pool::Messages, share)];
         for (pool, above) in pools {
             let events = evict(pool, above)?;
             if events > 0 {

@@ -191,7 +191,7 @@ impl PrivateTopics {
     }
 
     /// Whether a member or guest has written an event that is in these topics. Replicas take the events of all
-    /// their clients, and streams those of anybody.
+    /// their clients, and streams those of any author.
     pub fn is_written_inside(&self, topics: &[TopicName], origin: &Origin) -> bool {
         let has_access = match origin {
             Origin::Upstream { .. } => false,

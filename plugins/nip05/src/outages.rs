@@ -1,4 +1,4 @@
-//! The domains that do not answer, and the authors that were refused meanwhile.
+//! The domains that do not answer, and the authors that were refused during the outage.
 //!
 //! The timer asks each such domain again. When it answers, the events of those authors are fetched again.
 

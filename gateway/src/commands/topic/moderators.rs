@@ -119,7 +119,7 @@ pub struct Moderators {
     /// Why their moderation has no effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
-    /// The moderators whom the access rules keep from publishing here.
+    /// The moderators that cannot publish here because of the access rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     cannot_write: Vec<PublicKey>,
 }

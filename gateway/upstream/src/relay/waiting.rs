@@ -58,7 +58,8 @@ impl UpstreamRelay {
                     }
                 }
                 Err(error) => {
-                    let (stream, url) = (&*self.source.stream, &*self.source.url);
+                    let stream = &*self.source.stream;
+                    let url = &*self.source.url;
                     tracing::debug!(stream, url, %error, "cannot fetch for waiting events; retrying");
                     failures += 1;
                 }
@@ -100,7 +101,8 @@ impl UpstreamRelay {
         if !self.source.waiting.has_room() {
             return Ok(true);
         }
-        let (store, key) = (&self.backfill.store, &self.backfill.key);
+        let store = &self.backfill.store;
+        let key = &self.backfill.key;
         let now = unix_now();
         let mut ids = store.due_retries(key.clone(), now, MAX_VALUES).await?;
         if ids.is_empty() {
@@ -114,7 +116,8 @@ impl UpstreamRelay {
 
     /// Adds the new waiting events, and removes those that have left the queue.
     async fn update(&self, followed: &mut Followed) -> Result<(), BackfillError> {
-        let (store, key) = (&self.backfill.store, &self.backfill.key);
+        let store = &self.backfill.store;
+        let key = &self.backfill.key;
         if !followed.is_loaded {
             for event in store.waiting_events(key.clone()).await? {
                 followed.events.insert(event.id, self.waiting_event(&event));

@@ -100,7 +100,7 @@ fn leading_key(entry: &str) -> Option<Key> {
 /// A link with a path is no host: it stands for one page.
 fn leading_host(entry: &str) -> Option<String> {
     let first = entry.split([' ', '\t', ',', ';']).next()?.trim_matches(['"', '\'', ':']);
-    // Lists of scams write `[.]`, so that nobody follows the link.
+    // Lists of scams write `[.]`, so that the link cannot be opened by mistake.
     let first = first.replace("[.]", ".").to_lowercase();
     let host = first.split_once("://").map_or(first.as_str(), |(_, rest)| rest);
     let host = host.trim_start_matches("*.").trim_start_matches('.').trim_end_matches('/');

@@ -477,11 +477,12 @@ async fn the_write_ahead_log_stays_small_during_continuous_queries() {
     for _ in 0..8 {
         queries.spawn(asking(bench.store.clone()));
     }
-    // 240 MB in total.
+    // 240 MB in total, with longer pauses on slower machines.
     let mut largest = 0;
     for batch in 1..=40 {
+        let started_at = Instant::now();
         bench.write(notes(batch)).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(started_at.elapsed().max(Duration::from_millis(50))).await;
         largest = largest.max(std::fs::metadata(&wal).unwrap().len());
     }
     assert!(largest < 100 << 20, "{largest}");

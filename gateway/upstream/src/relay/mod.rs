@@ -2,6 +2,7 @@
 //! events, and reconnects.
 
 mod backfill;
+mod backfill_limit;
 mod early_events;
 mod live;
 mod signals;
@@ -19,7 +20,10 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{TopicName, context::Want};
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer, tasks::Tasks};
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -34,6 +38,7 @@ use super::{
     seen::SeenEvents,
 };
 use crate::context::RelayContext;
+use backfill_limit::BackfillLimit;
 use signals::Signals;
 pub use visit::VisitError;
 
@@ -258,6 +263,7 @@ impl UpstreamRelay {
         let (stream, url) = (&*self.source.stream, &*self.source.url);
         // Further failures are not logged as warnings until an attempt succeeds.
         let mut has_warned = false;
+        let mut backfill_limit = BackfillLimit::new(Instant::now());
         loop {
             // Boxed, so that an open connection does not reserve memory for connecting.
             let connecting =
@@ -273,7 +279,7 @@ impl UpstreamRelay {
                         tracing::info!(stream, url, "connected to relay");
                         has_warned = false;
                     }
-                    self.connected(client).await
+                    self.connected(client, &mut backfill_limit).await
                 }
                 Err(unavailable) => unavailable,
             };
@@ -307,7 +313,13 @@ impl UpstreamRelay {
     }
 
     /// Serves one connection until it ends.
-    async fn connected(&self, client: Connection) -> Unavailable {
+    async fn connected(
+        &self,
+        client: Connection,
+        backfill_limit: &mut BackfillLimit,
+    ) -> Unavailable {
+        let connected_at = Instant::now();
+        let backfill_delay = backfill_limit.connected(connected_at);
         self.source.taken.reset();
         self.status_tracker.connected(&client);
         self.polled.lock().clear();
@@ -320,11 +332,12 @@ impl UpstreamRelay {
         let why = tokio::select! {
             why = client.closed() => why,
             why = self.live(&client, &signals) => why,
-            why = self.run_backfill(&client, &signals, self.remote.backfill_delay()) => why,
+            why = self.run_backfill(&client, &signals, backfill_delay) => why,
             never = self.fetch_early_events(&signals) => match never {},
             never = self.serve_waiting_events(&client) => match never {},
             Some(never) = context => match never {},
         };
+        backfill_limit.disconnected(connected_at.elapsed());
         self.status_tracker.lost(&client);
         client.end(why)
     }

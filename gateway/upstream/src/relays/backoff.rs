@@ -15,9 +15,6 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(3);
 const RESTARTS: u32 = 60;
 /// After this many, reconnects are no longer logged.
 const FLAPPING_AFTER: u32 = 5;
-/// After a connection that was shorter than this, only one in [`BACKFILL_TURN`] starts its backfill at once.
-const SHORT_CONNECTION: Duration = Duration::from_millis(500);
-const BACKFILL_TURN: u32 = 4;
 /// Delay after a relay was disconnected for sending too much that is useless.
 const MISBEHAVED_DELAY: Duration = Duration::from_secs(60);
 
@@ -41,8 +38,6 @@ pub(super) struct ReconnectBackoff {
     misbehaved: u32,
     /// Connections in a row that worked but did not last.
     restarts: u32,
-    /// The duration of the last one.
-    lasted: Duration,
 }
 
 impl ReconnectBackoff {
@@ -61,14 +56,6 @@ impl ReconnectBackoff {
         self.restarts > FLAPPING_AFTER
     }
 
-    /// How long a new connection must last before its backfill starts. A relay that closes every connection at
-    /// once would otherwise get all queries and their checks every few seconds.
-    pub fn backfill_delay(&self) -> Duration {
-        let must_wait =
-            self.lasted < SHORT_CONNECTION && !self.restarts.is_multiple_of(BACKFILL_TURN);
-        if must_wait { 2 * self.lasted } else { Duration::ZERO }
-    }
-
     /// The delay after an attempt. `jitter` is a random number from 0 to 1, so that relays that went away
     /// together are not all contacted at once.
     pub fn after(&mut self, ending: AttemptOutcome, jitter: f64) -> Duration {
@@ -80,7 +67,6 @@ impl ReconnectBackoff {
             AttemptOutcome::Worked(lasted) => {
                 self.failures = 0;
                 self.misbehaved = 0;
-                self.lasted = lasted;
                 self.restarts =
                     if lasted >= STABLE_AFTER { 0 } else { self.restarts.saturating_add(1) };
                 match self.restarts.checked_sub(RESTARTS) {
@@ -150,19 +136,5 @@ mod tests {
     fn a_relay_may_ask_for_a_longer_delay() {
         let busy = AttemptOutcome::Failed { retry_after: Some(Duration::from_secs(90)) };
         assert_eq!(seconds(&mut ReconnectBackoff::default(), &[busy, FAILED]), [90, 2]);
-    }
-
-    #[test]
-    fn connections_that_end_at_once_get_a_backfill_only_in_turns() {
-        let delays = |lasted_ms| {
-            let mut backoff = ReconnectBackoff::default();
-            [(); 5].map(|()| {
-                let delay = backoff.backfill_delay().as_millis();
-                backoff.after(AttemptOutcome::Worked(Duration::from_millis(lasted_ms)), 0.5);
-                delay
-            })
-        };
-        assert_eq!(delays(200), [0, 400, 400, 400, 0]);
-        assert_eq!(delays(500), [0; 5]);
     }
 }

@@ -201,11 +201,6 @@ impl RemoteRelay {
         self.connections.state.lock().backoff.is_flapping()
     }
 
-    /// How long a new connection must last before its backfill starts.
-    pub fn backfill_delay(&self) -> Duration {
-        self.connections.state.lock().backoff.backfill_delay()
-    }
-
     async fn open(
         self: &Arc<Self>,
         access: &Access,

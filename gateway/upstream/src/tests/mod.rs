@@ -24,6 +24,7 @@ mod relay;
 #[allow(dead_code, unused_imports, reason = "shared with the scenarios")]
 #[path = "../../../../tests/src/scripted/mod.rs"]
 mod scripted;
+mod short_connections;
 #[allow(dead_code, reason = "shared with the scenarios")]
 #[path = "../../../../tests/src/events.rs"]
 mod signed_events;

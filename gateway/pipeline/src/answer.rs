@@ -38,6 +38,11 @@ impl Answer {
         Self::with(Outcome::Refused(grounds.cause, grounds.reason.clone()), grounds)
     }
 
+    /// The pipeline has dropped the event without a decision.
+    pub fn unprocessed() -> Self {
+        Self::refuse_unverified(Cause::Error, Reason::error("the event could not be processed"))
+    }
+
     /// Refuses an event whose signature was not checked.
     pub fn refuse_unverified(cause: Cause, reason: Reason) -> Self {
         Self::refused(Grounds::unverified(cause, reason))

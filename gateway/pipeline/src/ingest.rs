@@ -12,10 +12,13 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, kinds, limits::Limits};
-use nostr_gateway_sys::{clock::unix_now, tasks};
+use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits};
+use nostr_gateway_sys::{
+    clock::unix_now,
+    tasks::{self, OwnedTask},
+};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, broadcast, oneshot};
+use tokio::sync::{Semaphore, broadcast};
 
 use super::{
     Budgets, EphemeralEvent, EventWriter, Moderation, Outcome, Policy, Remark, Routing, Target,
@@ -28,6 +31,7 @@ use super::{
     placement::WayIn,
     recent_ephemeral::RecentEphemeral,
     refusals::{Cause, Refusals, Subject},
+    reply::{Recorder, Reply},
     worker::{self, Evaluation, Forward, Job, Shared, Successor},
 };
 use crate::metrics::Metrics;
@@ -38,6 +42,13 @@ pub struct Candidate {
     pub event: Event,
     pub origin: Origin,
     pub target: Target,
+}
+
+/// What the checks before the queue have found out about an event.
+struct Prechecked {
+    topics: Vec<TopicName>,
+    /// A request to vanish (NIP-62) that applies to this relay.
+    vanish: bool,
 }
 
 /// Limit for the JSON text of all events in flight, in KiB. The parsed events take about as much again.
@@ -211,6 +222,9 @@ impl Ingest {
     }
 
     /// Processes one event. Returns after the commit; waits while the pipeline is full.
+    ///
+    /// Dropping the future withdraws only an event that still waits for permits. Any other goes on, and its
+    /// outcome is recorded.
     pub async fn submit(&self, candidate: Candidate) -> Outcome {
         self.submit_explained(candidate).await.0
     }
@@ -252,22 +266,26 @@ impl Ingest {
         forward: Option<Forward>,
         admitted: Option<Admission>,
     ) -> (Outcome, Option<Remark>) {
-        let arrival = Arrival::new(&candidate.event, &candidate.origin);
-        let subject = Subject::of(&candidate.event, &candidate.origin);
         let keeps_account = admitted.is_some();
         let Admission { account, delivery } =
             admitted.unwrap_or_else(|| self.budgets.admit(&candidate, &self.routing.private));
-        let Answer { outcome, grounds, remark, successor } = match account {
-            Ok(account) => self.process(candidate, account, keeps_account, forward).await,
-            Err((cause, reason)) => Answer::refuse_unverified(cause, reason),
+        let recorder = Recorder {
+            delivery,
+            subject: Subject::of(&candidate.event, &candidate.origin),
+            arrival: Arrival::new(&candidate.event, &candidate.origin),
+            budgets: self.budgets.clone(),
+            refusals: self.refusals.clone(),
+            metrics: self.metrics.clone(),
         };
-        if let Some(delivery) = delivery {
-            self.budgets.settle(delivery, &outcome);
-        }
-        if let Some(grounds) = grounds {
-            self.refusals.record(subject, *grounds);
-        }
-        arrival.record(&outcome, &self.metrics);
+        let (reply, answer) = Reply::channel(Some(recorder));
+        let _pending = match account {
+            Ok(account) => self.enqueue(candidate, account, keeps_account, forward, reply),
+            Err((cause, reason)) => {
+                reply.send(Answer::refuse_unverified(cause, reason));
+                None
+            }
+        };
+        let Answer { outcome, remark, successor, .. } = answer.await;
         if let Some(successor) = successor {
             Box::pin(self.submit_successor(*successor)).await;
         }
@@ -278,51 +296,51 @@ impl Ingest {
         // Not the origin of the obsolete event, because a topic does not broadcast what it has delivered.
         let candidate =
             Candidate { event, origin: Origin::Import, target: Target::Successor(topic) };
-        if self.process(candidate, None, true, None).await.outcome.is_settled() {
+        // Not recorded, because it comes from the store.
+        let (reply, answer) = Reply::channel(None);
+        let _pending = self.enqueue(candidate, None, true, None, reply);
+        if answer.await.outcome.is_settled() {
             on_settled();
         }
     }
 
-    async fn process(
-        &self,
-        candidate: Candidate,
-        account: Option<Account>,
-        keeps_account: bool,
-        forward: Option<Forward>,
-    ) -> Answer {
+    /// Runs the checks that need neither the store nor the signature.
+    ///
+    /// # Errors
+    /// With the answer if the event is refused.
+    fn precheck(&self, candidate: &Candidate, now: u64) -> Result<Prechecked, Answer> {
         let Candidate { event, origin, target } = candidate;
-        let now = unix_now();
-        let mut refusal = self.limits.refusal(&event, now);
+        let mut refusal = self.limits.refusal(event, now);
         if refusal.is_some() && self.budgets.owners().contains(&event.pubkey) {
-            refusal = self.limits.for_owners().refusal(&event, now);
+            refusal = self.limits.for_owners().refusal(event, now);
         }
         if let Some(reason) = refusal {
             let cause = if event.is_expired(now) { Cause::Retention } else { Cause::Limit };
-            return Answer::refuse_unverified(cause, reason);
+            return Err(Answer::refuse_unverified(cause, reason));
         }
         // The ban of a single event shows that this gateway has seen it. Only the worker knows whether this
         // client may learn that, so it refuses such an event.
         let is_client = matches!(origin, Origin::Client { .. });
         if !(is_client && self.moderation.bans_event(&event.id))
-            && let Some(reason) = self.moderation.refusal(&event)
+            && let Some(reason) = self.moderation.refusal(event)
         {
-            return Answer::refuse_unverified(Cause::Ban, reason);
+            return Err(Answer::refuse_unverified(Cause::Ban, reason));
         }
         // The sender was checked when the event was stored or held.
         let is_checked = target.is_decided() || matches!(target, Target::Shared(_));
         if is_client
             && !is_checked
-            && let Some(reason) = self.limits.refusal_of_work(&event)
+            && let Some(reason) = self.limits.refusal_of_work(event)
         {
-            return Answer::refuse_unverified(Cause::Limit, reason);
+            return Err(Answer::refuse_unverified(Cause::Limit, reason));
         }
-        if !is_checked && let Some(reason) = self.protection(&event, &origin) {
-            return Answer::refuse_unverified(Cause::Access, reason);
+        if !is_checked && let Some(reason) = self.protection(event, origin) {
+            return Err(Answer::refuse_unverified(Cause::Access, reason));
         }
         let mut vanish = event.kind == kinds::VANISH;
-        if vanish && let Some(reason) = self.vanish_refusal(&event, &origin) {
-            if origin != Origin::Import {
-                return Answer::refuse_unverified(Cause::Routing, reason);
+        if vanish && let Some(reason) = self.vanish_refusal(event, origin) {
+            if *origin != Origin::Import {
+                return Err(Answer::refuse_unverified(Cause::Routing, reason));
             }
             // Exports contain requests to the relay that wrote them. They are stored, but apply only if this
             // gateway has taken over its URL.
@@ -335,21 +353,42 @@ impl Ingest {
             && !self.routing.private.contains(own)
         {
             let reason = Reason::error("this gateway has left the topic");
-            return Answer::refuse_unverified(Cause::Routing, reason);
+            return Err(Answer::refuse_unverified(Cause::Routing, reason));
         }
-        let topics = target.topics(&event, &self.routing, now);
+        let topics = target.topics(event, &self.routing, now);
         // A request to delete direct messages is applied, but does not enter the topics.
         let is_for_public =
             matches!(target, Target::Topics(_) | Target::Shared(_) | Target::Successor(_))
                 && topics.iter().any(|topic| !self.routing.private.contains(topic));
         if (is_for_public || matches!(target, Target::Found(_)))
-            && !kinds::deletes_confidential(&event)
-            && let Some(why) = WayOut::PublicTopic.bars(&event, now)
+            && !kinds::deletes_confidential(event)
+            && let Some(why) = WayOut::PublicTopic.bars(event, now)
         {
-            return Answer::refuse_unverified(Cause::Routing, Reason::restricted(why));
+            return Err(Answer::refuse_unverified(Cause::Routing, Reason::restricted(why)));
         }
+        Ok(Prechecked { topics, vanish })
+    }
+
+    /// Passes an event to the workers, or refuses it. If it must wait for permits, returns the task that waits.
+    /// Dropping that task withdraws the event.
+    fn enqueue(
+        &self,
+        candidate: Candidate,
+        account: Option<Account>,
+        keeps_account: bool,
+        forward: Option<Forward>,
+        reply: Reply,
+    ) -> Option<OwnedTask<()>> {
+        let now = unix_now();
+        let Prechecked { topics, vanish } = match self.precheck(&candidate, now) {
+            Ok(prechecked) => prechecked,
+            Err(refusal) => {
+                reply.send(refusal);
+                return None;
+            }
+        };
+        let Candidate { event, origin, target } = candidate;
         let is_imported = matches!(origin, Origin::Import);
-        let (reply, outcome) = oneshot::channel();
         let evaluation = move |event, reply, permits| {
             let way = WayIn { origin, target, topics, received_at: now, keeps_account };
             Job::Evaluate(Box::new(Evaluation {
@@ -362,30 +401,22 @@ impl Ingest {
                 permits,
             }))
         };
-        let _pending = match self.try_acquire(&event, is_imported) {
+        // A pipeline that has stopped drops the job, and with it the reply.
+        match self.try_acquire(&event, is_imported) {
             Some(permits) => {
-                if self.queue.send(evaluation(event, reply, permits)).is_err() {
-                    return stopping();
-                }
+                drop(self.queue.send(evaluation(event, reply, permits)));
                 None
             }
             None => {
                 let ingest = self.clone();
                 Some(tasks::spawn_owned("submission", async move {
                     match ingest.acquire(&event, is_imported).await {
-                        // A pipeline that has stopped drops the reply.
                         Some(permits) => drop(ingest.queue.send(evaluation(event, reply, permits))),
-                        None => drop(reply.send(stopping())),
+                        None => reply.send(stopping()),
                     }
                 }))
             }
-        };
-        outcome.await.unwrap_or_else(|_| {
-            Answer::refuse_unverified(
-                Cause::Error,
-                Reason::error("the event could not be processed"),
-            )
-        })
+        }
     }
 
     /// Acquires all permits for an event if they are available now.

@@ -72,6 +72,7 @@ pub mod problems;
 mod recent_ephemeral;
 pub mod refusals;
 mod remark;
+mod reply;
 pub mod retry;
 pub mod review;
 mod routing;

@@ -20,7 +20,7 @@ use std::{
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
 use nostr_gateway_protocol::{Event, Reason, VerifiedEvent, Verifier, kinds};
-use tokio::sync::{Semaphore, broadcast, oneshot};
+use tokio::sync::{Semaphore, broadcast};
 
 use super::{
     Budgets, Context, Decision, Direction, DiscardReason, EphemeralEvent, EventWriter,
@@ -32,6 +32,7 @@ use super::{
     placement::{self, Placed, PluginChoice, WayIn},
     recent_ephemeral::RecentEphemeral,
     refusals::Cause,
+    reply::Reply,
     retry::Discard,
 };
 use crate::metrics::Metrics;
@@ -96,7 +97,7 @@ pub(super) struct Evaluation {
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
     pub forward: Option<Forward>,
-    pub reply: oneshot::Sender<Answer>,
+    pub reply: Reply,
     pub permits: IngestPermits,
 }
 
@@ -161,7 +162,7 @@ pub(super) struct PendingDecision {
     obstacle: Option<Obstacle>,
     vanish: bool,
     forward: Option<Forward>,
-    reply: oneshot::Sender<Answer>,
+    reply: Reply,
     permits: IngestPermits,
 }
 
@@ -184,7 +185,7 @@ impl PendingDecision {
     }
 
     fn answer(self, result: Answer) {
-        answer(self.reply, result.remarking(self.placed.remark));
+        self.reply.send(result.remarking(self.placed.remark));
     }
 }
 
@@ -199,7 +200,7 @@ fn evaluate(
     let Checked { event, related, placed, presence, conceal_presence, obstacle } =
         match checks::check(event, &way, account.as_ref(), &mut forward, shared, verifier) {
             Ok(checked) => checked,
-            Err(result) => return answer(reply, result),
+            Err(result) => return reply.send(result),
         };
     let deciding = PendingDecision {
         event,
@@ -279,9 +280,4 @@ fn recheck_after_wait(mut deciding: PendingDecision, shared: &Shared) -> Option<
         return None;
     }
     Some(deciding)
-}
-
-/// Sends the reply. A submitter that is gone does not need it.
-fn answer(reply: oneshot::Sender<Answer>, result: Answer) {
-    let _ = reply.send(result);
 }

@@ -9,7 +9,11 @@ use tokio::time::timeout;
 use super::*;
 use crate::{
     Context, Decision, Direction, JoinedTopics, PolicyWorker, Presence, Removal, Routes,
-    StoreError, Withheld, Write, WriteOutcome, config::LimitsConfig,
+    StoreError, Withheld, Write, WriteOutcome,
+    config::LimitsConfig,
+    metrics::EventLabels,
+    origin::PeerId,
+    refusals::{Refusal, RefusalSink},
 };
 
 /// A writer that commits when the test tells it to.
@@ -20,13 +24,17 @@ struct Slow {
 }
 
 impl Slow {
-    async fn commit(&self) {
-        let write = loop {
+    async fn next_write(&self) -> Write {
+        loop {
             if let Some(write) = self.writes.lock().pop() {
-                break write;
+                return write;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
-        };
+        }
+    }
+
+    async fn commit(&self) {
+        let write = self.next_write().await;
         self.known.lock().push(write.event.id);
         (write.done)(Ok(WriteOutcome::New(1)));
     }
@@ -76,13 +84,27 @@ impl PolicyWorker for Open {
     }
 }
 
+/// The causes of the recorded refusals.
+#[derive(Default)]
+struct Causes(Mutex<Vec<Cause>>);
+
+impl RefusalSink for Causes {
+    fn push(&self, refusal: Refusal) {
+        self.0.lock().push(refusal.grounds.cause);
+    }
+}
+
 fn pipeline() -> (Ingest, Arc<Slow>) {
+    pipeline_with(Refusals::default())
+}
+
+fn pipeline_with(refusals: Refusals) -> (Ingest, Arc<Slow>) {
     let writer = Arc::<Slow>::default();
     let topic = TopicName::new("test").unwrap();
     let routes = Routes { default: vec![topic.clone()], ..Routes::default() };
     let routing = Routing::new(routes, JoinedTopics::new([topic]), Default::default());
     let ingest = Ingest::start(StartIngest {
-        refusals: Default::default(),
+        refusals,
         limits: Limits::from(&LimitsConfig::default()),
         moderation: Default::default(),
         routing: Arc::new(routing),
@@ -99,6 +121,21 @@ fn candidate(content: &str) -> Candidate {
     let origin =
         Origin::Client { connection: 1, address: [127, 0, 0, 1].into(), viewer: Arc::default() };
     Candidate { event, origin, target: Target::ROUTED }
+}
+
+fn fetched(content: &str) -> Candidate {
+    let topic = TopicName::new("test").unwrap();
+    let origin = Origin::Fetch { topic: topic.clone(), peer: PeerId([1; 32]) };
+    Candidate { origin, target: Target::Topics(vec![topic]), ..candidate(content) }
+}
+
+fn counted(
+    ingest: &Ingest,
+    origin: &'static str,
+    outcome: &'static str,
+    reason: &'static str,
+) -> u64 {
+    ingest.metrics.events.get_or_create(&EventLabels { origin, outcome, reason }).get()
 }
 
 fn again(candidate: &Candidate) -> Candidate {
@@ -157,6 +194,46 @@ async fn a_dropped_submission_releases_everything() {
     assert_eq!(ingest.memory.available_permits(), MAX_KIB_IN_FLIGHT as usize);
     let (outcome, ()) = soon(async { tokio::join!(ingest.submit(copy), writer.commit()) }).await;
     assert_eq!(outcome, Outcome::Stored(1));
+    assert_eq!(counted(&ingest, "client", "stored", ""), 1);
+    assert_eq!(counted(&ingest, "client", "refused", "error"), 0, "giving up is no failure");
+}
+
+/// A fetch is dropped when its connection is lost.
+#[tokio::test]
+async fn outcomes_are_recorded_after_their_submitter_is_dropped() {
+    let causes = Arc::<Causes>::default();
+    let (ingest, writer) = pipeline_with(Refusals::new(causes.clone()));
+    for (content, outcome) in [("new", WriteOutcome::New(1)), ("deleted", WriteOutcome::Deleted)] {
+        assert!(ingest.submit(fetched(content)).now_or_never().is_none());
+        let write = soon(writer.next_write()).await;
+        (write.done)(Ok(outcome));
+    }
+    assert_eq!(counted(&ingest, "fetch", "stored", ""), 1);
+    assert_eq!(*causes.0.lock(), [Cause::Deleted]);
+    let delivered = ingest.budgets().deliveries().into_values().next().unwrap();
+    assert_eq!((delivered.events, delivered.refused), (2, 1));
+}
+
+#[tokio::test]
+async fn an_outcome_is_recorded_although_its_submitter_never_reads_it() {
+    let (ingest, writer) = pipeline();
+    let mut stalled = Box::pin(ingest.submit(candidate("unread")));
+    assert!((&mut stalled).now_or_never().is_none());
+    soon(writer.commit()).await;
+    drop(stalled);
+    assert_eq!(counted(&ingest, "client", "stored", ""), 1);
+}
+
+#[tokio::test]
+async fn a_write_that_the_store_drops_is_refused_and_recorded() {
+    let causes = Arc::<Causes>::default();
+    let (ingest, writer) = pipeline_with(Refusals::new(causes.clone()));
+    let mut submitted = Box::pin(ingest.submit(candidate("dropped")));
+    assert!((&mut submitted).now_or_never().is_none());
+    drop(soon(writer.next_write()).await);
+    assert!(matches!(soon(submitted).await, Outcome::Refused(Cause::Error, _)));
+    assert_eq!(counted(&ingest, "client", "refused", "error"), 1);
+    assert_eq!(*causes.0.lock(), [Cause::Error]);
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use nostr_gateway_protocol::{Reason, kinds};
 
 use super::{
-    Obstacle, PendingDecision, Shared, answer,
+    Obstacle, PendingDecision, Shared,
     store_answers::{Disclosure, write_failure, written},
 };
 use crate::{
@@ -87,7 +87,7 @@ fn deliver(deciding: PendingDecision, shared: &Shared) {
         None if conceal_presence => Outcome::Shadowed,
         None => Outcome::Duplicate,
     };
-    answer(reply, Answer::accepted(outcome).remarking(placed.remark));
+    reply.send(Answer::accepted(outcome).remarking(placed.remark));
 }
 
 /// Takes an event of a private topic out of the budgets, also if a public topic has delivered it before.
@@ -144,7 +144,7 @@ fn store(deciding: PendingDecision, Effects { hides, on_stored, .. }: Effects, s
         if let Some(forward) = forward.filter(|_| result.outcome.refusal().is_none()) {
             forward();
         }
-        answer(reply, result.remarking(remark));
+        reply.send(result.remarking(remark));
         // Release the permits here: the submitter may be stalled while other copies wait.
         drop(permits);
     });

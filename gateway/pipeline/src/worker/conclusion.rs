@@ -3,7 +3,7 @@
 use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, kinds};
 
 use super::{
-    PendingDecision, Shared, acceptance::accept, answer, discard_of, store_answers::write_failure,
+    PendingDecision, Shared, acceptance::accept, discard_of, store_answers::write_failure,
 };
 use crate::{
     Audience, Context, Decision, Direction, DiscardReason, LocalReason, Outcome, PendingReview,
@@ -208,7 +208,7 @@ fn hold_for_review(deciding: PendingDecision, reason: String, effects: Effects, 
             }),
             Err(error) => write_failure(error),
         };
-        answer(reply, outcome);
+        reply.send(outcome);
         drop((permits, on_stored));
     };
     shared.writer.hold_for_review(review, Box::new(done));

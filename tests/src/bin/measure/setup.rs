@@ -166,7 +166,11 @@ pub async fn has_stored(gateway: &Gateway, count: usize, interval: Duration) -> 
         if stored >= count as u64 {
             return Instant::now();
         }
-        assert!(Instant::now() < end, "stored {stored} of {count} events");
+        if Instant::now() >= end {
+            // The store's own count tells a lost event from a wrong metric.
+            let status = gateway.status().await;
+            panic!("counted {stored} of {count} events; the status is {status}");
+        }
         sleep(interval).await;
     }
 }

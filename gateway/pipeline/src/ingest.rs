@@ -2,6 +2,7 @@
 
 mod discards;
 mod held;
+mod precheck;
 
 use std::{
     num::NonZeroUsize,
@@ -12,7 +13,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits};
+use nostr_gateway_protocol::{Event, OwnUrls, Reason, limits::Limits};
 use nostr_gateway_sys::{
     clock::unix_now,
     tasks::{self, OwnedTask},
@@ -22,7 +23,6 @@ use tokio::sync::{Semaphore, broadcast};
 
 use super::{
     Budgets, EphemeralEvent, EventWriter, Moderation, Outcome, Policy, Remark, Routing, Target,
-    WayOut,
     answer::Answer,
     budget::{Account, Admission, Pool},
     event_metrics::{self, Arrival},
@@ -35,6 +35,7 @@ use super::{
     worker::{self, Evaluation, Forward, Job, Shared, Successor},
 };
 use crate::metrics::Metrics;
+use precheck::Prechecked;
 
 /// A received event, and the topics it is for.
 #[derive(Debug)]
@@ -44,20 +45,11 @@ pub struct Candidate {
     pub target: Target,
 }
 
-/// What the checks before the queue have found out about an event.
-struct Prechecked {
-    topics: Vec<TopicName>,
-    /// A request to vanish (NIP-62) that applies to this relay.
-    vanish: bool,
-}
-
 /// Limit for the JSON text of all events in flight, in KiB. The parsed events take about as much again.
 const MAX_KIB_IN_FLIGHT: u32 = 64 * 1024;
 
 /// Ephemeral events that are buffered for a slow consumer before it loses the oldest.
 const EPHEMERAL_QUEUE: usize = 1_024;
-/// Age limit of a request to vanish that names a URL that is not configured.
-const MAX_VANISH_AGE_S: u64 = 600;
 
 /// Configuration and services of the pipeline.
 pub struct StartIngest {
@@ -304,71 +296,6 @@ impl Ingest {
         }
     }
 
-    /// Runs the checks that need neither the store nor the signature.
-    ///
-    /// # Errors
-    /// With the answer if the event is refused.
-    fn precheck(&self, candidate: &Candidate, now: u64) -> Result<Prechecked, Answer> {
-        let Candidate { event, origin, target } = candidate;
-        let mut refusal = self.limits.refusal(event, now);
-        if refusal.is_some() && self.budgets.owners().contains(&event.pubkey) {
-            refusal = self.limits.for_owners().refusal(event, now);
-        }
-        if let Some(reason) = refusal {
-            let cause = if event.is_expired(now) { Cause::Retention } else { Cause::Limit };
-            return Err(Answer::refuse_unverified(cause, reason));
-        }
-        // The ban of a single event shows that this gateway has seen it. Only the worker knows whether this
-        // client may learn that, so it refuses such an event.
-        let is_client = matches!(origin, Origin::Client { .. });
-        if !(is_client && self.moderation.bans_event(&event.id))
-            && let Some(reason) = self.moderation.refusal(event)
-        {
-            return Err(Answer::refuse_unverified(Cause::Ban, reason));
-        }
-        // The sender was checked when the event was stored or held.
-        let is_checked = target.is_decided() || matches!(target, Target::Shared(_));
-        if is_client
-            && !is_checked
-            && let Some(reason) = self.limits.refusal_of_work(event)
-        {
-            return Err(Answer::refuse_unverified(Cause::Limit, reason));
-        }
-        if !is_checked && let Some(reason) = self.protection(event, origin) {
-            return Err(Answer::refuse_unverified(Cause::Access, reason));
-        }
-        let mut vanish = event.kind == kinds::VANISH;
-        if vanish && let Some(reason) = self.vanish_refusal(event, origin) {
-            if *origin != Origin::Import {
-                return Err(Answer::refuse_unverified(Cause::Routing, reason));
-            }
-            // Exports contain requests to the relay that wrote them. They are stored, but apply only if this
-            // gateway has taken over its URL.
-            vanish =
-                event.tag_values("relay").any(|url| self.own_urls.contains_from_elsewhere(url));
-        }
-        // A reconciliation may outlive its topic.
-        if let Some(own) = origin.topic()
-            && !self.routing.joined.contains(own.as_str())
-            && !self.routing.private.contains(own)
-        {
-            let reason = Reason::error("this gateway has left the topic");
-            return Err(Answer::refuse_unverified(Cause::Routing, reason));
-        }
-        let topics = target.topics(event, &self.routing, now);
-        // A request to delete direct messages is applied, but does not enter the topics.
-        let is_for_public =
-            matches!(target, Target::Topics(_) | Target::Shared(_) | Target::Successor(_))
-                && topics.iter().any(|topic| !self.routing.private.contains(topic));
-        if (is_for_public || matches!(target, Target::Found(_)))
-            && !kinds::deletes_confidential(event)
-            && let Some(why) = WayOut::PublicTopic.bars(event, now)
-        {
-            return Err(Answer::refuse_unverified(Cause::Routing, Reason::restricted(why)));
-        }
-        Ok(Prechecked { topics, vanish })
-    }
-
     /// Passes an event to the workers, or refuses it. If it must wait for permits, returns the task that waits.
     /// Dropping that task withdraws the event.
     fn enqueue(
@@ -439,68 +366,6 @@ impl Ingest {
         let memory = self.memory.clone().acquire_many_owned(kib(event)).await.ok()?;
         let permit = self.permits.clone().acquire_owned().await.ok()?;
         Some(IngestPermits { _permits: [memory, permit], _imported: imported, _turn: turn })
-    }
-
-    /// Whether another gateway of this relay has accepted the event from its client.
-    fn is_from_replica(&self, origin: &Origin) -> bool {
-        origin.topic().is_some_and(|topic| self.routing.private.way_out(topic) == WayOut::Replicas)
-    }
-
-    /// Applies NIP-70: only its authenticated author may publish a protected event, and reposts are refused.
-    fn protection(&self, event: &Event, origin: &Origin) -> Option<Reason> {
-        if event.embeds_protected() && !self.is_from_replica(origin) {
-            return Some(Reason::restricted(
-                "reposts of protected events are not accepted (NIP-70)",
-            ));
-        }
-        if !event.is_protected() {
-            return None;
-        }
-        match origin {
-            Origin::Client { viewer, .. } if viewer.is_author(event) => None,
-            // The operator may import files with protected events, which were once accepted from their authors.
-            Origin::Import => None,
-            Origin::Client { .. } => Some(Reason::new(
-                Prefix::AuthRequired,
-                "only its author may publish a protected event (NIP-70)",
-            )),
-            // The members of a private topic are one relay, and the first of them has checked the author.
-            _ if origin.topic().is_some_and(|topic| self.routing.private.contains(topic)) => None,
-            _ => Some(Reason::restricted(
-                "protected events are accepted only from their author (NIP-70)",
-            )),
-        }
-    }
-
-    /// Why a request to vanish does not apply here (NIP-62). A request that names this relay applies only
-    /// when a client publishes it here or at a replica, because all gateways share the loopback URLs.
-    fn vanish_refusal(&self, event: &Event, origin: &Origin) -> Option<Reason> {
-        let names_us = |url| self.own_urls.contains_from_elsewhere(url);
-        if event.asks_all_relays_to_vanish()
-            || self.is_from_replica(origin) && event.tag_values("relay").any(names_us)
-        {
-            return None;
-        }
-        let Origin::Client { address, viewer, .. } = origin else {
-            return Some(Reason::restricted(
-                "a request to vanish from one relay stays there (NIP-62)",
-            ));
-        };
-        // Other relays have the same private URLs, so an old request may be a replay.
-        let is_fresh = event.created_at.abs_diff(unix_now()) <= MAX_VANISH_AGE_S;
-        // From another machine, a loopback URL may mean any gateway.
-        let own = if address.is_loopback() {
-            |own: &OwnUrls, url: &str| own.contains(url)
-        } else {
-            |own: &OwnUrls, url: &str| own.contains_from_elsewhere(url)
-        };
-        if event
-            .tag_values("relay")
-            .any(|url| own(&self.own_urls, url) || is_fresh && viewer.urls().contains(url))
-        {
-            return None;
-        }
-        Some(Reason::invalid("the request to vanish does not name this relay (relay.url, NIP-62)"))
     }
 
     /// Refuses new events, waits for those in flight, and stops the worker threads.

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
-use nostr_gateway_sys::backoff::{doubled, with_jitter};
+use nostr_gateway_sys::backoff::with_jitter;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
@@ -41,7 +41,8 @@ struct Job {
     /// Of its next run.
     due: Option<Instant>,
     is_running: bool,
-    pauses: u32,
+    /// The backoff grows with this time, and not with the runs, because each new event starts one.
+    undecided_since: Option<Instant>,
 }
 
 /// A job that is queued when this is dropped: by then, the event that waits for it is saved.
@@ -112,20 +113,21 @@ impl JobQueue {
     /// Ends a run. If events still wait for the job, it runs again after a pause.
     pub fn finish(&self, name: &str, end: RunEnd) {
         let mut jobs = self.jobs.lock();
-        let Some(Job { due, pauses, .. }) = jobs.remove(name) else { return };
-        let (pause, pauses) = match end {
-            RunEnd::Done => (None, 0),
+        let Some(Job { due, undecided_since, .. }) = jobs.remove(name) else { return };
+        let (pause, undecided_since) = match end {
+            RunEnd::Done => (None, None),
             RunEnd::Undecided => {
-                (Some(with_jitter(doubled(FIRST_PAUSE, pauses, MAX_PAUSE))), pauses + 1)
+                let since = undecided_since.unwrap_or_else(Instant::now);
+                (Some(with_jitter(MAX_PAUSE.min(FIRST_PAUSE + since.elapsed()))), Some(since))
             }
             RunEnd::RateLimited => {
                 let spread = (SPREAD_PER_JOB * jobs.len() as u32).min(MAX_SPREAD);
-                (Some(FIRST_PAUSE + spread.mul_f64(rand::random())), pauses)
+                (Some(FIRST_PAUSE + spread.mul_f64(rand::random())), undecided_since)
             }
         };
         let due = due.or(pause.map(|pause| Instant::now() + pause));
         if due.is_some() {
-            jobs.insert(name.to_owned(), Job { due, is_running: false, pauses });
+            jobs.insert(name.to_owned(), Job { due, is_running: false, undecided_since });
             self.changed.notify_one();
         }
     }
@@ -149,4 +151,22 @@ impl fmt::Display for AwaitedJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "waits for the job {}", one_line(&self.job, 200))
     }
+}
+
+#[cfg(test)]
+#[tokio::test(start_paused = true)]
+async fn the_backoff_grows_with_time_and_not_with_a_burst_of_events() {
+    let queue = JobQueue::new("plugin".to_owned());
+    for _ in 0..20 {
+        queue.push("job".to_owned());
+        queue.finish(&queue.next().await, RunEnd::Undecided);
+    }
+    let mut pauses = Vec::new();
+    for _ in 0..20 {
+        let began_at = Instant::now();
+        queue.finish(&queue.next().await, RunEnd::Undecided);
+        pauses.push(began_at.elapsed().as_secs());
+    }
+    assert!((1..=2).contains(&pauses[0]), "{pauses:?}");
+    assert!((450..=600).contains(&pauses[19]), "{pauses:?}");
 }

@@ -2,14 +2,15 @@
 //! gossip learns here what to fetch again.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use nostr_gateway_protocol::{Filter, PublicKey, TopicName};
+use nostr_gateway_protocol::{Filter, Prefix, PublicKey, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 
@@ -19,6 +20,8 @@ use crate::{DiscardReason, updates::prefix};
 const MAX_REQUESTS: usize = 64;
 /// A receiver that lags more must assume that everything was released.
 const MAX_RELEASES: usize = 256;
+/// A stream asks for a profile within this many seconds, unless it has trouble.
+const PROFILE_REQUEST_S: u64 = 5;
 
 /// Why a peer's event is not stored, and where it came from.
 #[derive(Debug, Clone)]
@@ -60,12 +63,25 @@ pub struct RetryRequest {
     pub filter: Option<Filter>,
 }
 
+/// When a stream fetches an event again that a job has refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamRetry {
+    /// Only when the plugin asks for it.
+    OnRequest,
+    /// The job could not decide.
+    AfterBackoff,
+    /// The relay has not answered the request for the profile, which the job may have needed.
+    WhenRelayAnswers,
+}
+
 #[derive(Debug)]
 pub struct Retries {
     requests: Mutex<Vec<RetryRequest>>,
     released: broadcast::Sender<Arc<Released>>,
     generation: AtomicU64,
     for_streams: watch::Sender<()>,
+    /// See [`Self::set_profiles_fetched`].
+    profiles_fetched_until: Mutex<HashMap<String, u64>>,
 }
 
 impl Default for Retries {
@@ -76,6 +92,7 @@ impl Default for Retries {
             released,
             generation: AtomicU64::default(),
             for_streams: watch::Sender::default(),
+            profiles_fetched_until: Mutex::default(),
         }
     }
 }
@@ -103,13 +120,31 @@ impl Retries {
         }
     }
 
-    /// Changes when a plugin has made refused events of streams due.
+    /// Changes when refused events of streams have become due.
     pub fn for_streams(&self) -> watch::Receiver<()> {
         self.for_streams.subscribe()
     }
 
     pub fn wake_streams(&self) {
         self.for_streams.send_replace(());
+    }
+
+    /// Records that a relay has answered the requests for profiles, for all events that have waited since before
+    /// this Unix time. `origin` is as in the event log.
+    pub fn set_profiles_fetched(&self, origin: String, until: u64) {
+        self.profiles_fetched_until.lock().insert(origin, until);
+    }
+
+    /// Decides about a stream's event that a job refuses after waiting for this span of Unix seconds.
+    pub fn stream_retry(&self, origin: &str, waited: Range<u64>, prefix: Prefix) -> StreamRetry {
+        let fetched_until = self.profiles_fetched_until.lock().get(origin).copied().unwrap_or(0);
+        if matches!(prefix, Prefix::Error | Prefix::RateLimited) {
+            StreamRetry::AfterBackoff
+        } else if fetched_until <= waited.start && waited.end > waited.start + PROFILE_REQUEST_S {
+            StreamRetry::WhenRelayAnswers
+        } else {
+            StreamRetry::OnRequest
+        }
     }
 
     /// Changes when events may be stored that peers were told are discarded here.
@@ -119,5 +154,20 @@ impl Retries {
 
     pub fn next_generation(&self) {
         self.generation.fetch_add(1, Ordering::AcqRel);
+    }
+}
+
+#[test]
+fn a_refusal_is_final_unless_the_job_or_the_relay_had_trouble() {
+    let retries = Retries::default();
+    retries.set_profiles_fetched("asked".to_owned(), 101);
+    for (origin, waited, prefix, expected) in [
+        ("asked", 100..130, Prefix::Restricted, StreamRetry::OnRequest),
+        ("asked", 100..130, Prefix::Error, StreamRetry::AfterBackoff),
+        ("asked", 101..130, Prefix::Restricted, StreamRetry::WhenRelayAnswers),
+        ("silent", 100..130, Prefix::Restricted, StreamRetry::WhenRelayAnswers),
+        ("silent", 100..101, Prefix::Restricted, StreamRetry::OnRequest),
+    ] {
+        assert_eq!(retries.stream_retry(origin, waited.clone(), prefix), expected, "{waited:?}");
     }
 }

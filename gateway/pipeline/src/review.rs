@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, Filter, Reason};
 use serde::{Deserialize, Serialize};
 
-use super::{Origin, Placement, StoreError, WriterId};
+use super::{Origin, Placement, StoreError, WriterId, retry::StreamRetry};
 use crate::budget::Account;
 
 /// The [`PendingReview::reason`] of an event of a private topic that no present member has vouched for.
@@ -97,13 +97,12 @@ pub trait ReviewQueue: Send + Sync + 'static {
         needs_review: bool,
     ) -> BoxFuture<'_, Result<bool, StoreError>>;
 
-    /// Records that a job refuses a stream's event in the queue, so that the plugin can have it fetched again. If
-    /// the job could not decide, that also happens after a backoff.
+    /// Records that a job refuses a stream's event in the queue, so that it can be fetched again.
     fn record_stream_refusal(
         &self,
         id: EventId,
         plugin: String,
-        is_undecided: bool,
+        retry: StreamRetry,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Makes such refusals due. Only the filter's ids, authors and times count.

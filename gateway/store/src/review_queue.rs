@@ -3,6 +3,7 @@
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     Audience, Origin, Placement, StoreError,
+    retry::StreamRetry,
     review::{PendingReview, Queued, ReviewQueue, Waiting},
 };
 use nostr_gateway_protocol::{EventId, Filter};
@@ -299,13 +300,11 @@ impl ReviewQueue for Store {
         &self,
         id: EventId,
         plugin: String,
-        is_undecided: bool,
+        retry: StreamRetry,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.change(move |connection| {
-            stream_retries::record(connection, &id, &plugin, is_undecided)
-        })
-        .map_ok(drop)
-        .boxed()
+        self.change(move |connection| stream_retries::record(connection, &id, &plugin, retry))
+            .map_ok(drop)
+            .boxed()
     }
 
     fn retry_stream_refusals(

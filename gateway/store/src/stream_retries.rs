@@ -1,11 +1,11 @@
 //! The table `upstream_retries`: events of streams that jobs have refused.
 //!
-//! A stream's cursor has passed such an event, so only its id can bring it back. It becomes due when the plugin
-//! asks for it, and after a backoff if the job could not decide. `discarded.rs` does the same for peers.
+//! A stream's cursor has passed such an event, so only its id can bring it back. [`StreamRetry`] says when it
+//! becomes due. `discarded.rs` does the same for peers.
 
 use std::time::Duration;
 
-use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_pipeline::{StoreError, retry::StreamRetry};
 use nostr_gateway_protocol::{EventId, Filter};
 use nostr_gateway_sys::{
     backoff::{doubled, with_jitter},
@@ -21,6 +21,8 @@ const FIRST_BACKOFF: Duration = Duration::from_secs(3_600);
 const MAX_BACKOFF: Duration = Duration::from_secs(7 * 86_400);
 /// After about a month, only the plugin's request brings an event back.
 const MAX_TRIES: u32 = 11;
+/// A relay may serve events, but never a profile. After so many tries, the backoff applies to it too.
+const PROMPT_TRIES: u32 = 2;
 
 /// Returns the pause before an undecided event is fetched again. `None` after the last try.
 fn backoff(tries: u32) -> Option<Duration> {
@@ -35,7 +37,7 @@ pub(crate) fn record(
     connection: &Connection,
     id: &EventId,
     plugin: &str,
-    is_undecided: bool,
+    retry: StreamRetry,
 ) -> rusqlite::Result<usize> {
     let tries: Option<u32> = connection
         .prepare_cached(
@@ -44,7 +46,11 @@ pub(crate) fn record(
         .query_row([id.0], |row| row.get(0))
         .optional()?;
     let tries = tries.unwrap_or(0);
-    let pause = if is_undecided { backoff(tries) } else { None };
+    let pause = match retry {
+        StreamRetry::OnRequest => None,
+        StreamRetry::WhenRelayAnswers if tries < PROMPT_TRIES => Some(Duration::ZERO),
+        StreamRetry::WhenRelayAnswers | StreamRetry::AfterBackoff => backoff(tries),
+    };
     let due_at = pause.map(|pause| (unix_now() + pause.as_secs()).cast_signed());
     connection
         .prepare_cached(

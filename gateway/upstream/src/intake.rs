@@ -16,6 +16,7 @@ use nostr_gateway_pipeline::{
     budget::{self, Class, Pool},
     metrics::Metrics,
     moderation::Moderation,
+    origin::relay_name,
     refusals::Cause,
 };
 use nostr_gateway_protocol::{
@@ -311,6 +312,12 @@ impl IntakeSource {
     /// Changes when refused events may have become due.
     pub fn retries(&self) -> watch::Receiver<()> {
         self.intake.ingest.budgets().retries().for_streams()
+    }
+
+    /// Records that the profiles are fetched for all events that have waited since before this Unix time.
+    pub fn set_profiles_fetched(&self, until: u64) {
+        let origin = relay_name(&self.stream, &self.url);
+        self.intake.ingest.budgets().retries().set_profiles_fetched(origin, until);
     }
 
     /// The earliest `created_at` that is accepted now, in Unix seconds.

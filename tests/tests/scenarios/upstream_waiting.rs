@@ -1,5 +1,7 @@
 //! Tests streams whose events wait for a job. `plugins/fixtures-jobs` explains the commands.
 
+use std::time::Duration;
+
 use nostr_gateway_tests::{Gateway, ReferenceRelay, events, poll_until};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
@@ -69,4 +71,31 @@ async fn what_a_job_has_refused_is_fetched_again_when_the_plugin_asks() {
     for note in &notes {
         wait_until_stored(&mut client, note).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_job_has_refused_while_the_relay_was_down_is_fetched_again() {
+    let notes = history(&Keys::generate(), 3);
+    let mut relay = ReferenceRelay::start(&notes).await;
+    let mut gateway = bridge(&relay).await;
+    gateway.wait_for_stream("notes", "all wait", FLOW, |stream| waiting(stream) == 3).await;
+    // A job that refuses sooner has not waited for a profile.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    gateway.interrupt().await;
+    relay.stop();
+
+    let gateway = gateway.restart().await;
+    let mut client = connect(&gateway).await;
+    ask(&mut client, "now set gate reject").await;
+    let database = rusqlite::Connection::open(gateway.data_dir().join("gateway.db")).unwrap();
+    poll_until("all are refused", FLOW, async || {
+        let queued = database.query_row("SELECT count(*) FROM review_queue", [], |row| row.get(0));
+        (queued == Ok(0)).then_some(())
+    })
+    .await;
+    ask(&mut client, "now set gate release").await;
+    relay.restart().await;
+    let all = [json!({"ids": events::ids(&notes)})];
+    poll_until("all are stored", FLOW, async || (client.count(&all).await == 3).then_some(()))
+        .await;
 }

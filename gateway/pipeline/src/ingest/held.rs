@@ -1,13 +1,14 @@
 //! Stores or deletes held events, when the operator or a plugin's job has decided.
 
-use nostr_gateway_protocol::{EventId, Prefix, Reason, VerifiedEvent};
+use nostr_gateway_protocol::{EventId, Reason, VerifiedEvent};
+use nostr_gateway_sys::clock::unix_now;
 
 use super::{Candidate, Ingest};
 use crate::{
     Audience, DiscardReason, Origin, Outcome, PendingReview, ReviewQueue, StoreError, Target,
     budget::Admission,
     refusals::{Cause, Grounds, Subject},
-    retry::Discard,
+    retry::{Discard, StreamRetry},
     review::JobVerdict,
 };
 
@@ -44,8 +45,13 @@ impl Ingest {
             let plugin = name.trim_end_matches(crate::PUBLIC_DATA).to_owned();
             // First, so that a crash cannot lose the event.
             if matches!(origin, Origin::Upstream { .. }) {
-                let is_undecided = matches!(reason.prefix, Prefix::Error | Prefix::RateLimited);
-                queue.record_stream_refusal(id, plugin.clone(), is_undecided).await?;
+                let retries = self.budgets().retries();
+                let retry =
+                    retries.stream_retry(&held.origin, held.received_at..unix_now(), reason.prefix);
+                queue.record_stream_refusal(id, plugin.clone(), retry).await?;
+                if retry == StreamRetry::WhenRelayAnswers {
+                    retries.wake_streams();
+                }
             }
             let plugin = Some(plugin);
             let grounds =

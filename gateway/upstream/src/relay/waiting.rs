@@ -43,6 +43,8 @@ impl UpstreamRelay {
     pub(super) async fn serve_waiting_events(&self, client: &Connection) -> Infallible {
         let mut followed = Followed::default();
         let mut retries = self.source.retries();
+        // The first round does not see what has become due in its own second.
+        retries.mark_changed();
         let mut failures = 0;
         loop {
             // Boxed, because most streams never have such events.
@@ -85,6 +87,7 @@ impl UpstreamRelay {
         client: &Connection,
         followed: &mut Followed,
     ) -> Result<bool, BackfillError> {
+        let began_at = unix_now();
         self.update(followed).await?;
         let people = BTreeSet::from_iter(followed.events.values().filter_map(|event| event.person));
         followed.asked.retain(|person| people.contains(person));
@@ -97,6 +100,9 @@ impl UpstreamRelay {
             };
             self.fetch_again(client, profiles).await?;
             followed.asked.extend(people);
+        }
+        if !followed.events.is_empty() {
+            self.source.set_profiles_fetched(began_at);
         }
         if !self.source.waiting.has_room() {
             return Ok(true);

@@ -90,10 +90,15 @@ pub fn names(event: &Event) -> impl Iterator<Item = Reference> + use<> {
     [Reference::Id(event.id)].into_iter().chain(address.map(Reference::Address).filter(is_valid))
 }
 
-/// The events that an event answers. Of too many, the marked, first and last ones count (NIP-10).
+/// The events that an event of the [`ANSWER_KINDS`] answers.
 pub fn answered(event: &Event) -> BTreeSet<Reference> {
+    if ANSWER_KINDS.contains(&event.kind) { tagged_targets(event) } else { BTreeSet::new() }
+}
+
+/// The events that an answer of any kind names. Of too many, the marked, first and last ones count (NIP-10).
+pub fn tagged_targets(event: &Event) -> BTreeSet<Reference> {
     let mut tags = Vec::new();
-    for tag in event.tags.iter().filter(|_| ANSWER_KINDS.contains(&event.kind)) {
+    for tag in &event.tags {
         let marker = tag.get(3).map(String::as_str);
         if let [name, value, ..] = tag.as_slice()
             && matches!(name.as_str(), "e" | "E" | "a" | "A")

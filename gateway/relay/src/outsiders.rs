@@ -7,23 +7,31 @@ use nostr_gateway_protocol::{Event, PublicKey, context, kinds};
 use crate::Relay;
 
 const MESSAGES: [u16; 2] = [kinds::DIRECT_MESSAGE, kinds::GIFT_WRAP];
+/// Votes in polls, voice replies, nutzaps, highlights, and replies to invitations of a calendar.
+const OTHER_ANSWERS: [u16; 5] = [1_018, 1_244, 9_321, 9_802, 31_925];
 
 impl Relay {
     /// Whether an outsider's event of this kind is worth a look at the store.
     pub(crate) fn may_take_from_outsider(&self, kind: u16) -> bool {
         self.access.is_open_to_replies()
-            && (MESSAGES.contains(&kind) || context::ANSWER_KINDS.contains(&kind))
+            && (MESSAGES.contains(&kind)
+                || context::ANSWER_KINDS.contains(&kind)
+                || OTHER_ANSWERS.contains(&kind))
     }
 
     /// Whether an outsider may publish the event. Its signature is not checked yet.
     pub(crate) async fn takes_from_outsider(&self, event: &Event) -> Result<bool, StoreError> {
+        // The refusal makes its app authenticate. Otherwise the event would be treated like an outsider's.
+        if self.access.is_listed(&event.pubkey) {
+            return Ok(false);
+        }
         if MESSAGES.contains(&event.kind) {
             // With a further recipient, outsiders could write to each other here.
             let mut recipients = event.tag_values("p").map(PublicKey::parse).peekable();
             return Ok(recipients.peek().is_some()
                 && recipients.all(|key| key.is_some_and(|key| self.is_insider(&key))));
         }
-        let targets = self.reader.referenced(context::answered(event)).await?;
+        let targets = self.reader.referenced(context::tagged_targets(event)).await?;
         let mut authors = targets.all().filter(|target| is_no_secret(target)).map(|t| t.author);
         Ok(if event.kind == kinds::DELETION {
             authors.any(|author| author == event.pubkey)

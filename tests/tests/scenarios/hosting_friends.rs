@@ -78,6 +78,12 @@ async fn outsiders_reach_only_listed_keys_and_count_in_budgets() {
     assert_eq!(budget_of(&gateway, &note), None);
     assert_eq!(budget_of(&gateway, &reply), Some("clients"));
     assert_eq!(budget_of(&gateway, &message), Some("messages"));
+    for kind in [1_018, 1_244, 9_321, 9_802, 31_925] {
+        let event = answer(&stranger, kind, &note);
+        outsider.publish_accepted(&event).await;
+        assert_eq!(budget_of(&gateway, &event), Some("clients"), "{kind}");
+        outsider.publish_rejected(&answer(&stranger, kind, &foreign), "auth-required").await;
+    }
 
     let both: [&[&str]; 2] = [&["p", &hex(&friend)], &["p", &hex(&other)]];
     for refused in [
@@ -85,6 +91,7 @@ async fn outsiders_reach_only_listed_keys_and_count_in_budgets() {
         events::event(&stranger, 1, "a mention", &both[..1], events::now()),
         events::event(&stranger, 1_059, "for two", &both, events::now()),
         events::wrap_for(&other),
+        answer(&friend, 1, &note),
         answer(&stranger, 1, &foreign),
         answer(&stranger, 1, &secret),
         answer(&other, 7, &reply),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nostr_gateway_plugin::{Event, lookup, references::values};
+use nostr_gateway_plugin::{Event, facts, lookup, references::values};
 
 const DELETION: u16 = 5;
 const GIFT_WRAP: u16 = 1_059;
@@ -40,9 +40,9 @@ impl Quota {
         self.bytes_per_hour == 0
             || match event.kind {
                 // The gateway has a budget for these.
-                GIFT_WRAP => values(event, "p")
-                    .next()
-                    .is_some_and(|to| owners.iter().any(|owner| owner == to)),
+                GIFT_WRAP => values(event, "p").next().is_some_and(|to| {
+                    owners.iter().any(|owner| owner == to) || facts::admission_of(to).is_some()
+                }),
                 DELETION => bytes <= MAX_FREE_DELETION_BYTES && deletes_stored(event),
                 _ => false,
             }

@@ -29,6 +29,7 @@ fn the_web_starts_from_the_owners_and_follows_their_changes() {
 fn exempt_kinds_let_no_flood_pass() {
     let (owner, stranger) = (author(1), author(2));
     let gateway = Gateway::of("plugin.toml").with_config("unknown", "hold").with_owner(&owner);
+    let gateway = gateway.with_admitted(&author(3), facts::Admission::Listed);
     let mut plugin = gateway.start::<WebOfTrust>().unwrap();
     let mut accepted = |event: &Event, count| {
         let verdicts = Vec::from_iter((0..count).map(|_| plugin.evaluate(event)));
@@ -39,7 +40,9 @@ fn exempt_kinds_let_no_flood_pass() {
         assert_eq!(accepted(&event(&stranger, kind, &[]), 300), 250, "{kind}");
     }
     assert_eq!(accepted(&event(&owner, 0, &[]), 1), 1);
-    assert_eq!(accepted(&event(&stranger, 1_059, &[&["p", &owner]]), 1), 1);
+    for (recipient, expected) in [(owner, 1), (author(3), 1), (author(4), 0)] {
+        assert_eq!(accepted(&event(&stranger, 1_059, &[&["p", &recipient]]), 1), expected);
+    }
     let note = event(&stranger, 1, &[]);
     let deletion = event(&stranger, 5, &[&["e", &note.id]]);
     assert_eq!(accepted(&deletion, 1), 0);

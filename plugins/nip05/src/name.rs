@@ -11,6 +11,8 @@ use crate::cause::Cause;
 
 /// Keeps a full `kv` within `kv_bytes`, so that an existing entry can always be replaced.
 const MAX_BYTES: usize = 128;
+/// The gateway's words for a response beyond its limit, for which the interface has no error of its own.
+const TOO_LARGE: &str = "the response is longer than";
 
 pub enum Answer {
     Confirmed,
@@ -26,7 +28,7 @@ pub enum Answer {
 /// Returns the name of a profile as `local@domain`, if both parts are safe in a URL. The local part keeps its case,
 /// because some servers look it up as it is written.
 pub fn of(profile: &Event) -> Result<String, Cause> {
-    let content: Value = serde_json::from_str(&profile.content).unwrap_or_default();
+    let content = parse_json(&profile.content);
     let name = content["nip05"].as_str().map(str::trim).filter(|name| !name.is_empty());
     let name = name.ok_or(Cause::NoName)?;
     // People also write their name like a handle: `@alice@example.org`.
@@ -38,6 +40,14 @@ pub fn of(profile: &Event) -> Result<String, Cause> {
     } else {
         Err(Cause::Malformed)
     }
+}
+
+/// Also takes the escape of half an emoji, which JavaScript writes when it cuts a text. It becomes another character.
+fn parse_json(text: &str) -> Value {
+    let without_surrogates = || text.replace("\\ud", "\\u0").replace("\\uD", "\\u0");
+    serde_json::from_str(text)
+        .or_else(|_| serde_json::from_str(&without_surrogates()))
+        .unwrap_or_default()
 }
 
 pub fn domain(name: &str) -> &str {
@@ -84,6 +94,7 @@ fn ask(name: &str, pubkey: &str) -> Answer {
             log::debug(&format!("{name}: {why}"));
             Answer::Unusable(Cause::Denied)
         }
+        Err(Error::Failed(why)) if why.contains(TOO_LARGE) => Answer::Unusable(Cause::TooLarge),
         Err(Error::Failed(why)) => {
             log::debug(&format!("{name}: {why}"));
             Answer::Unreachable
@@ -94,7 +105,7 @@ fn ask(name: &str, pubkey: &str) -> Answer {
 fn read(response: &Response, local: &str, pubkey: &str) -> Answer {
     // Browsers skip a byte order mark, and replace bytes that are not UTF-8.
     let text = String::from_utf8_lossy(&response.body);
-    let body: Value = serde_json::from_str(text.trim_start_matches('\u{feff}')).unwrap_or_default();
+    let body = parse_json(text.trim_start_matches('\u{feff}'));
     match (response.status, body["names"].as_object()) {
         (200, Some(names)) => {
             let local = local.to_lowercase();

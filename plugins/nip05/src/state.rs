@@ -8,8 +8,8 @@ use crate::{cause::Cause, job::Source};
 
 /// Seconds after a failed check until the next one.
 pub const RETRY_INTERVAL_S: u64 = 300;
-/// As long as the gateway lets a profile wait.
-const CLAIM_TTL_S: u64 = 86_400;
+/// The gateway lets a profile wait for a day, but does not count the time in which it is off.
+const CLAIM_TTL_S: u64 = 14 * 86_400;
 /// Frees the keys of authors who have stopped publishing.
 const VERIFIED_TTL_S: u64 = 90 * 86_400;
 

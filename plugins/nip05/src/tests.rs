@@ -166,7 +166,8 @@ fn trouble_refuses_no_event_of_a_client() {
         for event in [profile("alice@example.com"), note("")] {
             assert_eq!(outcome(&gateway, &mut filter, &event), "waiting");
         }
-        for _ in 0..20 {
+        // More than a day, because the gateway may have been off.
+        for _ in 0..60 {
             gateway.pass(3_600);
             filter.run_jobs();
         }
@@ -243,4 +244,13 @@ fn the_timer_fails_while_a_chosen_domain_is_down() {
         let failures = gateway.log().concat().matches("example.com does not answer").count();
         assert_eq!(failures, domains.len());
     }
+}
+
+#[test]
+fn half_an_emoji_spoils_neither_a_profile_nor_a_file() {
+    let (gateway, mut filter) = start();
+    let file = format!(r#"{{"names":{{"x\uD83D":"","alice":"{}"}}}}"#, author(1));
+    gateway.set_response(URL, 200, &file);
+    let content = r#"{"about":"cut \ud83d","nip05":"alice@example.com"}"#.to_owned();
+    assert_eq!(outcome(&gateway, &mut filter, &Event { content, ..profile("") }), "released");
 }

@@ -180,6 +180,14 @@ async fn nip05_admits_only_the_owner_of_a_name() {
     })
     .await;
     assert!(!is_stored(&mut client, &fake).await);
+
+    proxy.set("/.well-known/nostr.json?name=bob", "200 OK", &" ".repeat(2 << 20));
+    let content = r#"{"nip05":"bob@example.com"}"#;
+    let bob = events::event(&Keys::generate(), 0, content, &[], events::now());
+    poll_until("a large file is named as the cause", SOON, async || {
+        client.publish(&bob).await.1.contains("more than 1 MiB").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

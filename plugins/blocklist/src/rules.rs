@@ -16,6 +16,8 @@ use crate::{
 
 /// A word of this length does not occur by chance, so it also matches in identifiers, such as an npub.
 const MIN_DISTINCT_BYTES: usize = 12;
+/// Shorter words occur in links by chance, as in `bbc.co.uk`, `xx.fbcdn.net` or `/issues/69`.
+const MIN_LINK_WORD_BYTES: usize = 4;
 
 /// The authors, words and patterns to refuse.
 pub struct Rules {
@@ -111,8 +113,11 @@ impl Rules {
     }
 
     fn has_whole_word(&self, text::Readable { text, links }: &text::Readable) -> bool {
-        let mut parts = links.iter().chain([text]).map(|part| words::lowered(part));
-        parts.any(|part| self.whole_words.find_whole(&part, |_| true).is_some())
+        let has_word = |part: &str, min_bytes: usize| {
+            let is_long_enough = |word: &str| word.len() >= min_bytes;
+            self.whole_words.find_whole(&words::lowered(part), is_long_enough).is_some()
+        };
+        has_word(text, 0) || links.iter().any(|link| has_word(link, MIN_LINK_WORD_BYTES))
     }
 
     fn has_word(&self, event: &Event, content: &str) -> bool {

@@ -120,8 +120,14 @@ fn link_len(text: &str) -> usize {
             || letter.is_alphabetic() && letter <= '\u{24f}'
     };
     let path = text.trim_start_matches("://").trim_start_matches(is_in_host);
-    let is_end = |byte: u8| !byte.is_ascii_graphic() || matches!(byte, b'"' | b'<' | b'>' | b')');
-    let end = text.len() - path.len() + path.bytes().position(is_end).unwrap_or(path.len());
+    let is_end = |at: &usize| match &path.as_bytes()[*at..] {
+        [b'"' | b'<' | b'>' | b')', ..] => true,
+        // Another link follows, as in Markdown or in a list.
+        [b']', b'(', ..] => true,
+        [b',' | b';' | b'|', rest @ ..] => rest.starts_with(b"http"),
+        rest => !rest[0].is_ascii_graphic(),
+    };
+    let end = text.len() - path.len() + (0..path.len()).find(is_end).unwrap_or(path.len());
     text[..end].trim_end_matches(['.', ',', ';', '!', '?', '\'', ']']).len()
 }
 

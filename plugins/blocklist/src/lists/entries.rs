@@ -13,6 +13,9 @@ const MAX_EXAMPLE_CHARS: usize = 60;
 const MAX_HEX_WORD_BYTES: usize = 40;
 /// In a list of keys or hosts, at most this share of the entries are remarks that look like words.
 const STRAY_WORDS_SHARE: usize = 5;
+const MIN_WILDCARD_WORD_BYTES: usize = 4;
+/// Only a regular expression has these.
+const PATTERN_PARTS: [&str; 7] = ["\\.", "\\b", "\\d", "\\s", "\\w", ".*", "(?"];
 
 #[derive(Default)]
 pub struct Entries {
@@ -31,7 +34,11 @@ impl Entries {
         if entry.is_empty() || self.add_name(entry) {
             return;
         }
-        if is_word(entry) { self.words.push(entry.to_owned()) } else { self.skip(entry) }
+        if is_word(entry) {
+            self.words.push(without_wildcards(entry).to_owned())
+        } else {
+            self.skip(entry)
+        }
     }
 
     /// Adds the key or host with which a text begins. Returns whether there is one.
@@ -107,6 +114,13 @@ fn leading_host(entry: &str) -> Option<String> {
     hosts::is_host(host).then(|| host.to_owned())
 }
 
+/// Reads `*darn*` as the word. In `d*rn` and `da**`, the stars are part of a spelling.
+fn without_wildcards(entry: &str) -> &str {
+    let word = entry.strip_prefix('*').unwrap_or(entry);
+    let word = word.strip_suffix('*').unwrap_or(word);
+    if word.len() >= MIN_WILDCARD_WORD_BYTES && !word.contains('*') { word } else { entry }
+}
+
 /// Rules and marks like `---` or `!` would match ordinary text, and a damaged key would match nothing.
 fn is_word(entry: &str) -> bool {
     let is_mark = entry.bytes().all(|byte| byte.is_ascii_punctuation() || byte == b' ')
@@ -117,5 +131,9 @@ fn is_word(entry: &str) -> bool {
     let is_one_letter = entry.len() == 1;
     // Lines for other programs, like `address=/a.example/` of dnsmasq, or `server:`.
     let is_setting = entry.contains("=/") || entry.contains(": ") || entry.ends_with(':');
-    !(is_mark || is_damaged_key || is_markup || is_one_letter || is_setting)
+    let is_pattern =
+        entry.starts_with('^') || PATTERN_PARTS.iter().any(|part| entry.contains(part));
+    // Of a table whose heading is unknown. A phrase has one comma at most, and a space after it.
+    let is_row = entry.contains('\t') || entry.replacen(", ", "", 1).contains(',');
+    !(is_pattern || is_row || is_mark || is_damaged_key || is_markup || is_one_letter || is_setting)
 }

@@ -65,6 +65,10 @@ fn add_item(entries: &mut Entries, item: &Value) {
         item => item.as_str(),
     };
     match text {
+        // In this field, a star means that the letter before it may be repeated.
+        Some(text) if item["match"] == text => {
+            text.replace('*', "").split('|').for_each(|one| entries.add(one));
+        }
         // Some lists join the spellings of a word.
         Some(text) if item.is_object() => text.split('|').for_each(|one| entries.add(one)),
         Some(text) => entries.add(text),

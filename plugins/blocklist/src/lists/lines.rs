@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::Entries;
+use super::{Entries, entries::is_name};
 use crate::hosts;
 
 /// The options with which a filter of Adblock still blocks the whole host.
@@ -19,8 +19,13 @@ pub fn read_plain(lines: &[&str]) -> Entries {
 
 /// Returns whether this is a hosts file or a list for an ad blocker. Neither has words.
 pub fn is_for_hosts(lines: &[&str]) -> bool {
+    // A list of phrases may have a line like `:: blog`.
+    let redirects_host = |line| {
+        let name = redirected(line).and_then(|names| names.split_whitespace().next());
+        name.is_some_and(|name| is_name(name) || is_own_name(name))
+    };
     lines.first().is_some_and(|line| is_adblock_heading(line))
-        || lines.iter().any(|line| blocked_host(line).is_some() || redirected(line).is_some())
+        || lines.iter().any(|line| blocked_host(line).is_some() || redirects_host(line))
 }
 
 pub fn read_hosts(lines: &[&str]) -> Entries {

@@ -1,6 +1,6 @@
 //! Markdown: the entries are in bullet lists, tables and code blocks. Prose may name hosts that are not blocked.
 
-use super::{Entries, lines::without_comment, table};
+use super::{Entries, entries::is_name, lines::without_comment, table};
 
 /// A plain list may have a few lines that begin with a dash.
 const MAX_OTHER_LINES_PER_BULLET: usize = 4;
@@ -10,37 +10,74 @@ const MAX_PHRASE_WORDS: usize = 5;
 const PLACEHOLDERS: [&str; 4] = ["n/a", "none", "tbd", "todo"];
 /// How the headings begin above what is not to be blocked.
 const ALLOWING: [&str; 5] = ["allow", "whitelist", "unblock", "exception", "refederate"];
+/// Headings of the parts that are about the list.
+const ABOUT_LIST: [&str; 15] = [
+    "acknowledgements",
+    "acknowledgments",
+    "contents",
+    "contributing",
+    "contributors",
+    "credits",
+    "installation",
+    "license",
+    "references",
+    "see also",
+    "sources",
+    "special thanks to",
+    "table of contents",
+    "thanks",
+    "usage",
+];
+/// A code block in another language is a command or a program.
+const LIST_LANGUAGES: [&str; 7] = ["", "csv", "json", "plain", "plaintext", "text", "txt"];
 
 pub fn is_markdown(lines: &[&str]) -> bool {
-    let bullets = lines.iter().filter(|line| bullet(line).is_some()).count();
-    let written = lines.iter().filter(|line| !line.is_empty() && !line.starts_with('#')).count();
-    bullets > 0 && written - bullets <= bullets * MAX_OTHER_LINES_PER_BULLET
+    let written = lines.iter().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let bullets = written.clone().filter(|line| bullet(line).is_some()).count();
+    let bare_words = written.clone().filter(|line| line.chars().all(char::is_alphanumeric)).count();
+    let others = written.count() - bullets;
+    bullets >= bare_words.max(1) && others <= bullets * MAX_OTHER_LINES_PER_BULLET
         || lines.iter().any(|line| is_fence(line) || line.contains('|') && is_rule(line))
 }
 
+/// Takes the lines with their indentation.
 pub fn read(lines: &[&str]) -> Entries {
     let mut entries = Entries::default();
-    let mut is_code = false;
-    let mut is_allowing = false;
+    let mut code_language = None;
+    let mut is_skipping = false;
     let mut column = 0;
-    for (index, &line) in lines.iter().enumerate() {
-        let is_underlined = lines.get(index + 1).is_some_and(|next| is_rule(next));
+    // Of the last bullet with a key or a host. Deeper bullets give the reasons.
+    let mut name_depth = None;
+    for (index, indented) in lines.iter().enumerate() {
+        let line = indented.trim();
+        let is_code = code_language.is_some();
+        let is_underlined = lines.get(index + 1).is_some_and(|next| is_rule(next.trim()));
         let is_label = line.ends_with(':') && bullet(line).is_none();
         let is_heading =
             !is_code && (line.starts_with('#') || is_label || is_underlined && !line.contains('|'));
         if is_heading && !line.is_empty() {
-            is_allowing = announces_exceptions(line);
+            is_skipping = announces_no_entries(line);
+            name_depth = None;
         }
         if is_fence(line) {
-            is_code = !is_code;
-        } else if is_allowing {
+            code_language = if is_code { None } else { Some(line.trim_matches(['`', ' '])) };
+        } else if is_skipping || code_language.is_some_and(|name| !LIST_LANGUAGES.contains(&name)) {
             if !is_heading && !line.is_empty() {
                 entries.skip(line);
             }
         } else if is_code {
             entries.add(without_comment(line));
-        } else if let Some(item) = bullet(line).filter(|_| !is_rule(line)) {
-            add_item(&mut entries, item);
+        } else if !is_rule(line)
+            && let Some(item) = bullet(line)
+        {
+            let depth = indented.len() - indented.trim_start().len();
+            let has_name = is_name(unformatted(item));
+            if has_name || name_depth.is_none_or(|outer| depth <= outer) {
+                name_depth = has_name.then_some(name_depth.unwrap_or(depth).min(depth));
+                add_item(&mut entries, item);
+            } else {
+                entries.skip(line);
+            }
         } else if is_underlined && line.contains('|') {
             column = table::column_of(cells(line).map(unformatted)).unwrap_or(0);
         } else if line.is_empty() || line.starts_with('#') || is_rule(line) || is_underlined {
@@ -54,12 +91,11 @@ pub fn read(lines: &[&str]) -> Entries {
     entries
 }
 
-fn announces_exceptions(heading: &str) -> bool {
-    let heading = heading.to_lowercase();
-    let mut words =
-        heading.split(|letter: char| !letter.is_alphabetic()).filter(|word| !word.is_empty());
-    // Only the first word counts, because of headings like "Not allowed".
-    words.next().is_some_and(|word| ALLOWING.iter().any(|start| word.starts_with(start)))
+fn announces_no_entries(heading: &str) -> bool {
+    let heading = heading.trim_matches(|letter: char| !letter.is_alphabetic()).to_lowercase();
+    // Only the start counts, because of headings like "Not allowed".
+    ALLOWING.iter().any(|start| heading.starts_with(start))
+        || ABOUT_LIST.contains(&heading.as_str())
 }
 
 fn add_item(entries: &mut Entries, item: &str) {
@@ -77,7 +113,9 @@ fn add_item(entries: &mut Entries, item: &str) {
     }
     let remark = [" - ", " – ", " — ", ": ", " ("].iter().filter_map(|mark| text.find(mark)).min();
     let phrase = &text[..remark.unwrap_or(text.len())];
-    if phrase.split_whitespace().count() > MAX_PHRASE_WORDS
+    let is_link_title = item.contains(&format!("[{text}]("));
+    if is_link_title
+        || phrase.split_whitespace().count() > MAX_PHRASE_WORDS
         || PLACEHOLDERS.contains(&phrase.to_lowercase().as_str())
     {
         entries.skip(item);

@@ -47,13 +47,14 @@ fn parse(file: Vec<u8>) -> Result<Entries, String> {
     if text.starts_with('<') && !text.starts_with("<!--") || text.ends_with("</html>") {
         return Err("the file is a web page; use the URL of the raw list".to_owned());
     }
-    let lines = Vec::from_iter(text.split(['\r', '\n']).map(str::trim));
+    let indented = text.lines().flat_map(|line| line.split('\r'));
+    let lines = Vec::from_iter(indented.clone().map(str::trim));
     let entries = if json::is_json(text) {
         json::read(text)?
     } else if lines::is_for_hosts(&lines) {
         lines::read_hosts(&lines)
     } else if markdown::is_markdown(&lines) {
-        markdown::read(&lines).without_stray_words()
+        markdown::read(&Vec::from_iter(indented)).without_stray_words()
     } else if let Some(entries) = table::read(&lines) {
         entries.without_stray_words()
     } else {

@@ -3,7 +3,7 @@
 use super::{Entries, entries::is_name, lines::without_comment};
 
 /// The names of columns and fields with entries, the most telling first.
-const COLUMNS: [&str; 20] = [
+const COLUMNS: [&str; 21] = [
     "pubkey",
     "publickey",
     "npub",
@@ -18,6 +18,7 @@ const COLUMNS: [&str; 20] = [
     "keyword",
     "phrase",
     "term",
+    "lemma",
     "match",
     "text",
     "key",

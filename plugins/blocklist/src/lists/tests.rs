@@ -42,6 +42,17 @@ fn each_form_gives_its_entries_and_nothing_else() {
             "@a.example,@b.example,@c.example -0",
         ),
         ("word\nt.me/scam\n---\n?\na\nnpub1broken", "t.me/scam -4"),
+        ("darn\ndrat\nheck\n- more info!\n:: blog", "darn,drat,heck,- more info! -1"),
+        ("*darn*\ndrat*\nd*rn\nd***\nhe*", "darn,drat,d*rn,d***,he* -0"),
+        ("oh, heck\ndarn\t2\ndrat,mild\none, two, three\n(^|\\.)a\\.example$", "oh, heck -4"),
+        ("id\tlemma\n1\tdarn", "darn -0"),
+        (r#"[{"match": "da*rn|dra*t"}, {"word": "h*ck"}]"#, "darn,drat,h*ck -0"),
+        ("Words\r\n=====\r\n- darn", "darn -0"),
+        (
+            "- [About](#about)\n## Blocked\n- a.example\n  - spam\n- darn\n```sh\nmake\n```\n\
+             ## Sources\n- good.example",
+            "@a.example,darn -4",
+        ),
         ("# cleared", " -0"),
         (
             "127.0.0.1 localhost\n255.255.255.255 broadcasthost\nfe80::1%lo0 localhost\n\
@@ -115,7 +126,9 @@ fn skipped_lines_are_reported() {
 fn words_match_whole_words_and_domains_match_hosts_unless_the_setting_says_otherwise() {
     let always = [
         "what an ASS!",
-        "https://x.example/ass/1",
+        "https://x.example/darn/1",
+        "[https://good.example](https://bad.example/x)",
+        "https://good.example/a,https://bad.example",
         "これはばかだ",
         "see t.me/scammers",
         "https://user@www.Bad.example:8443/x",
@@ -123,9 +136,10 @@ fn words_match_whole_words_and_domains_match_hosts_unless_the_setting_says_other
         "write to eve@bad.example.",
         "megacasinos",
     ];
-    let only_inside = ["my class", "https://notbad.example", "https://bad.example.org/"];
+    let only_inside =
+        ["my class", "https://ass.example/", "https://notbad.example", "https://bad.example.org/"];
     for is_inside in [false, true] {
-        let gateway = gateway("ass\nばか\nt.me/scam\nbad.example".as_bytes());
+        let gateway = gateway("ass\ndarn\nばか\nt.me/scam\nbad.example".as_bytes());
         let gateway = gateway.with_config("words", ["casino"]);
         let gateway = gateway.with_config("lists_match_inside", is_inside);
         let mut plugin = gateway.start::<Blocklist>().unwrap();

@@ -11,7 +11,10 @@ const MIN_HANDLE_BYTES: usize = 5;
 const TRACKING: [&str; 6] = ["utm_", "ref", "fbclid=", "gclid=", "si=", "invite"];
 /// Labels before a handle. The short ones stand for WeChat.
 const MESSENGERS: [&str; 8] = ["v", "vx", "wx", "wechat", "qq", "tg", "telegram", "whatsapp"];
-const MEDIA: [&str; 7] = ["jpg", "jpeg", "png", "gif", "webp", "mp4", "mov"];
+const MEDIA: [&str; 12] =
+    ["jpg", "jpeg", "png", "gif", "webp", "avif", "mp4", "mov", "webm", "mp3", "m4a", "ogg"];
+/// The keyboards of phones insert an animated picture as a page of these sites.
+const GIF_SITES: [&str; 2] = ["tenor.com", "giphy.com"];
 
 pub struct Destination {
     pub kind: DestinationKind,
@@ -21,8 +24,10 @@ pub struct Destination {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum DestinationKind {
-    /// A link, a domain, a handle or a phone number.
+    /// A link, a messenger's handle or a phone number.
     Link,
+    /// A bare domain or handle. It may be an advertisement, but also the name of a person, a project or an app.
+    Name,
     /// A picture or video. It may be a QR code, but also a greeting card that many people send.
     Media,
 }
@@ -31,59 +36,77 @@ pub fn find(readable: &Readable) -> Option<Destination> {
     let Readable { text, links } = readable;
     let link = links.iter().find(|link| !is_media(link));
     let is_long = text.chars().nth(MAX_CAPTION_CHARS).is_some();
-    let name = match (link, links.first()) {
-        (Some(link), _) | (None, Some(link)) if is_long => Some(site(link).to_owned()),
-        (Some(link), _) => Some(without_tracking(link)),
-        (None, _) => contact(text).map(str::to_lowercase),
+    let (kind, name) = if is_long && let Some(link) = link.or(links.first()) {
+        (DestinationKind::Link, site(link).to_owned())
+    } else if let Some(link) = link {
+        (DestinationKind::Link, without_tracking(link))
+    } else if let Some(contact) = contact(text) {
+        (DestinationKind::Link, contact.to_lowercase())
+    } else if let Some(media) = links.first() {
+        // Before a name, because an app writes its own under each user's picture.
+        (DestinationKind::Media, media.clone())
+    } else {
+        let name = tokens(text).find(|token| is_handle(token) || is_domain(token))?;
+        (DestinationKind::Name, name.to_lowercase())
     };
-    match name {
-        Some(name) => Some(Destination { kind: DestinationKind::Link, name }),
-        None => {
-            let name = links.first()?.clone();
-            Some(Destination { kind: DestinationKind::Media, name })
-        }
-    }
+    Some(Destination { kind, name })
 }
 
 fn is_media(link: &str) -> bool {
     let ending = link.split(['?', '#']).next().and_then(|path| path.rsplit('.').next());
     ending.is_some_and(|ending| MEDIA.iter().any(|known| known.eq_ignore_ascii_case(ending)))
+        || GIF_SITES.contains(&site(link))
 }
 
-fn site(link: &str) -> &str {
+pub fn site(link: &str) -> &str {
     let address = link.split_once("://").map_or(link, |(_, address)| address);
     address.split(['/', '?', '#']).next().unwrap_or_default()
 }
 
 fn without_tracking(link: &str) -> String {
-    let link = link.split('#').next().unwrap_or_default();
+    let link = match link.split_once('#') {
+        // Web apps name their pages like `#/post/1`.
+        Some((page, fragment)) if !fragment.starts_with(['/', '!']) => page,
+        _ => link,
+    };
     let (path, query) = link.split_once('?').unwrap_or((link, ""));
     let is_tracking = |pair: &&str| TRACKING.iter().any(|start| pair.starts_with(start));
     let kept = Vec::from_iter(query.split('&').filter(|pair| !is_tracking(pair)));
     format!("{}?{}", path.trim_end_matches('/'), kept.join("&"))
 }
 
-/// Returns the first domain, handle or phone number in a text without links.
+fn tokens(text: &str) -> impl DoubleEndedIterator<Item = &str> {
+    let is_separator = |letter: char| !(letter.is_ascii_alphanumeric() || ".-_@/".contains(letter));
+    text.split(is_separator).map(|token| token.trim_matches(['.', '-', '_', '/']))
+}
+
+/// Returns a messenger's handle, a phone number, or a link without its scheme.
 fn contact(text: &str) -> Option<&str> {
-    let is_separator = |letter: char| !(letter.is_ascii_alphanumeric() || ".-_@".contains(letter));
-    let tokens =
-        |text| str::split(text, is_separator).map(|token| token.trim_matches(['.', '-', '_']));
     let labelled = text.match_indices([':', '：', ' ']).find_map(|(at, colon)| {
         let before = &text[..at];
         let is_label = before.ends_with("微信")
-            || colon != " "
-                && tokens(before).next_back().is_some_and(|word| {
-                    MESSENGERS.iter().any(|name| name.eq_ignore_ascii_case(word))
-                });
+            || colon != " " && tokens(before).next_back().is_some_and(is_messenger);
         let handle = tokens(text[at + colon.len()..].trim_start()).next()?;
         (is_label && handle.len() >= MIN_HANDLE_BYTES).then_some(handle)
     });
-    let unlabelled = tokens(text).find(|token| {
-        let is_handle = token.starts_with('@') && token.len() >= MIN_HANDLE_BYTES;
-        let is_number = token.bytes().filter(u8::is_ascii_digit).count() >= MIN_NUMBER_DIGITS;
-        is_handle || is_number || is_domain(token)
+    let names_messenger = tokens(text).any(is_messenger);
+    let unlabelled = tokens(text).find(|token| match token.split_once('/') {
+        Some((host, _)) => host == "t.me" || is_domain(host),
+        None => names_messenger && is_handle(token) || is_number(token),
     });
     labelled.or(unlabelled).or_else(|| spaced_number(text))
+}
+
+fn is_messenger(word: &str) -> bool {
+    MESSENGERS.iter().any(|name| name.eq_ignore_ascii_case(word))
+}
+
+fn is_handle(token: &str) -> bool {
+    token.starts_with('@') && token.len() >= MIN_HANDLE_BYTES
+}
+
+fn is_number(text: &str) -> bool {
+    text.bytes().filter(u8::is_ascii_digit).count() >= MIN_NUMBER_DIGITS
 }
 
 /// Returns a phone number like `+1 (415) 555 0135`.
@@ -93,8 +116,7 @@ fn spaced_number(text: &str) -> Option<&str> {
         .split('+')
         .skip(1)
         .filter_map(|rest| rest.split(|letter| !is_in_number(letter)).next());
-    let number = numbers
-        .find(|number| number.bytes().filter(u8::is_ascii_digit).count() >= MIN_NUMBER_DIGITS)?;
+    let number = numbers.find(|number| is_number(number))?;
     Some(number.trim_matches(|letter: char| !letter.is_ascii_digit()))
 }
 

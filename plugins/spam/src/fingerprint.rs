@@ -1,15 +1,19 @@
 //! Recognizes nearly equal texts: MinHash over word pairs finds candidates, and their word sets decide.
 
+use crate::destination::site;
+
 const MAX_CHARS: usize = 1_000;
 const MAX_WORDS: usize = 64;
 const MIN_WORDS: usize = 4;
+const MIN_WORDS_WITH_LINK: usize = 2;
 const ANCHORS: usize = 3;
 /// Many people write the same short text, so that counts only with the same link.
 const MIN_LETTERS: usize = 40;
-const MIN_LETTERS_WITH_LINK: usize = 12;
+const MIN_LETTERS_WITH_LINK: usize = 6;
 /// A short text beside a much longer invoice or identifier is a caption. What matters differs each time.
 const MAX_CAPTION_LETTERS: usize = 70;
 const MIN_SHARED_PERCENT: usize = 80;
+const MIN_GRID_SQUARES: usize = 10;
 
 pub struct Fingerprint {
     /// Sorted hashes of the distinct words. Those of numbers are odd.
@@ -30,17 +34,34 @@ impl Fingerprint {
             }
             _ => 0,
         };
+        let salt = salt ^ grid_hash(text);
         let pairs = hashes.iter().zip(hashes.iter().skip(1));
         let mut anchors = distinct(pairs.map(|(&left, &right)| mix(mix(salt, left), right)));
         anchors.truncate(ANCHORS);
         let words = distinct(hashes.iter().map(|&word| word as u16));
-        (link.is_some() || words.len() >= MIN_WORDS).then_some(Self { words, anchors })
+        let min_words = if link.is_some() { MIN_WORDS_WITH_LINK } else { MIN_WORDS };
+        (words.len() >= min_words).then_some(Self { words, anchors })
     }
 
-    /// For a link with hardly any text. Many people may post that, so only the copies of one author count.
-    pub fn of_bare_link(author: &str, link: &str) -> Self {
-        let anchor = mix(hash(author), hash(link));
-        Self { words: vec![anchor as u16], anchors: vec![anchor] }
+    /// For the copies that one author sends to people, which those of other keys must not displace. Any page of a
+    /// site counts here, and so does one link with hardly any text.
+    pub fn of_author(
+        author: &str,
+        text: &str,
+        link: Option<&str>,
+        content_bytes: usize,
+    ) -> Option<Self> {
+        let mut fingerprint = match Self::new(text, link.map(site), content_bytes) {
+            Some(fingerprint) => fingerprint,
+            None => {
+                let anchor = hash(link?);
+                Self { words: vec![anchor as u16], anchors: vec![anchor] }
+            }
+        };
+        for anchor in &mut fingerprint.anchors {
+            *anchor = mix(hash(author), *anchor);
+        }
+        Some(fingerprint)
     }
 
     /// Compares with the words of another text. A template with other numbers, like a forecast, differs.
@@ -53,6 +74,13 @@ impl Fingerprint {
             && 2 * shared.len() >= own.len().max(other.len())
             && numbers(own).min(numbers(other)) < numbers(&shared) + 2
     }
+}
+
+/// Games show a player's result as colored squares, under a caption that is the same for all. Returns 0 without them.
+fn grid_hash(text: &str) -> u64 {
+    let squares =
+        text.chars().take(MAX_CHARS).filter(|sign| matches!(sign, '⬛' | '⬜' | '🟥'..='🟫'));
+    if squares.clone().count() < MIN_GRID_SQUARES { 0 } else { squares.map(u64::from).fold(0, mix) }
 }
 
 /// Returns the hashes of the first words, and the number of their letters. Chinese and Japanese have no

@@ -74,16 +74,16 @@ impl Spam {
     fn evaluate_text(&self, event: &Event) {
         let readable = text::readable(event);
         let destination = destination::find(&readable);
-        let link = destination.as_ref().filter(|found| found.kind == DestinationKind::Link);
+        let link = destination.as_ref().filter(|found| found.kind != DestinationKind::Media);
         let link = link.map(|link| link.name.as_str());
         // Known authors are recorded too, because they may have written the original.
-        let post = Post::new(event, destination.as_ref().map(|found| found.name.as_str()));
-        let pushed_link = link.filter(|_| post.addressee != 0);
-        let Recorded { mut repetition, earlier } =
-            Fingerprint::new(&readable.text, link, event.content.len())
-                .or_else(|| Some(Fingerprint::of_bare_link(&event.pubkey, pushed_link?)))
-                .map(|fingerprint| waves::record(post, &fingerprint))
-                .unwrap_or_default();
+        let post = Post::new(event, destination.as_ref());
+        let bytes = event.content.len();
+        let mut fingerprints = Vec::from_iter(Fingerprint::new(&readable.text, link, bytes));
+        if post.addressee != 0 {
+            fingerprints.extend(Fingerprint::of_author(&event.pubkey, &readable.text, link, bytes));
+        }
+        let Recorded { mut repetition, earlier } = waves::record(post, &fingerprints);
         if link.is_some() {
             repetition = links::join_large_wave(&post, repetition);
         }

@@ -2,7 +2,10 @@
 
 use nostr_gateway_plugin::{Event, references};
 
-use crate::fingerprint::hash;
+use crate::{
+    destination::{Destination, DestinationKind},
+    fingerprint::hash,
+};
 
 const BYTES: usize = 52;
 
@@ -18,10 +21,12 @@ pub struct Post {
     pub addressee: u32,
     /// Of an article, whose versions are one post.
     address: u32,
+    /// Its destination is a name or a picture, as good wishes have them. Not saved.
+    may_be_wish: bool,
 }
 
 impl Post {
-    pub fn new(event: &Event, destination: Option<&str>) -> Self {
+    pub fn new(event: &Event, destination: Option<&Destination>) -> Self {
         let id_part = |index: usize| {
             let digits = event.id.get(8 * index..8 * index + 8).unwrap_or_default();
             u32::from_str_radix(digits, 16).unwrap_or_default()
@@ -33,15 +38,25 @@ impl Post {
             id: std::array::from_fn(id_part),
             author: short_hash(&event.pubkey),
             created_at: u32::try_from(event.created_at).unwrap_or(u32::MAX),
-            destination: destination.map_or(0, short_hash),
+            destination: destination.map_or(0, |found| short_hash(&found.name)),
             addressee: mentioned.or(references::parent(event).map(short_hash)).unwrap_or(0),
             address: references::address(event).as_deref().map_or(0, short_hash),
+            may_be_wish: destination.is_some_and(|found| found.kind != DestinationKind::Link),
         }
     }
 
     pub fn is_same(&self, other: &Self) -> bool {
         self.id == other.id
             || self.address != 0 && self.address == other.address && self.author == other.author
+    }
+
+    pub fn has_addressee_of(&self, other: &Self) -> bool {
+        self.addressee != 0 && self.addressee == other.addressee
+    }
+
+    /// Returns whether another author may be sending the same wish to the same person.
+    pub fn joins_wish(&self, other: &Self) -> bool {
+        self.may_be_wish && self.author != other.author && self.has_addressee_of(other)
     }
 
     pub fn event_id(&self) -> String {
@@ -57,6 +72,7 @@ impl Post {
             destination: field(10),
             addressee: field(11),
             address: field(12),
+            may_be_wish: false,
         }
     }
 

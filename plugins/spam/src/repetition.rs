@@ -3,7 +3,7 @@
 
 use crate::{fingerprint::distinct, post::Post};
 
-/// The copies of a wave that count: those that arrived last.
+/// The copies of a wave that count.
 pub const MAX_COPIES: u8 = 16;
 /// Copies count together if their `created_at` differs by at most this many seconds.
 pub const WINDOW_S: u32 = 86_400;
@@ -34,7 +34,7 @@ impl Repetition {
         // A wave may rotate a few links. With an app's caption, everyone has another one.
         let is_rotated =
             |copy: &Post| copy.destination != 0 && count(copy.destination) >= MIN_ROTATED_COPIES;
-        let with_destination = near.clone().filter(|copy| {
+        let with_destination = near.clone().filter(|copy| !post.joins_wish(copy)).filter(|copy| {
             post.destination != 0 && copy.destination == post.destination
                 || count(post.destination) > 1 && is_rotated(copy)
         });

@@ -98,12 +98,14 @@ impl Evidence<'_> {
 
     fn signals(&self, circumstances: &Circumstances) -> [Signal; 9] {
         let repetition = self.repetition;
-        let has_link = self.destination == Some(DestinationKind::Link);
+        let has_link = self.destination.is_some_and(|kind| kind != DestinationKind::Media);
         let same_destination = match self.destination {
             // A bot that people ask gives each of them the same answer.
             _ if circumstances.is_solicited && repetition.keys == 1 => 0,
-            Some(DestinationKind::Link) => points(KEYS_WITH_LINK, repetition.keys_with_destination)
-                .max(points(COPIES_WITH_LINK, repetition.copies_with_destination)),
+            Some(DestinationKind::Link | DestinationKind::Name) => {
+                points(KEYS_WITH_LINK, repetition.keys_with_destination)
+                    .max(points(COPIES_WITH_LINK, repetition.copies_with_destination))
+            }
             Some(DestinationKind::Media) => {
                 points(KEYS_WITH_MEDIA, repetition.keys_with_destination)
             }

@@ -13,6 +13,7 @@ use super::*;
 const OWNER: u8 = 200;
 const AD: &str =
     "Claim your free tokens today, only the first hundred people win https://ads.example/win";
+const SCAM: &str = "Hello dear, I can double your savings within a week, just write to me";
 
 fn gateway() -> Gateway {
     Gateway::of("plugin.toml").with_owner(&author(OWNER))
@@ -52,8 +53,14 @@ fn a_wave_is_hidden_except_for_its_first_copy_and_people_who_are_no_strangers() 
 
 #[test]
 fn numbers_and_handles_count_as_links() {
-    for contact in ["+1 (415) 555 0135", "+44 7700 900123", "加微信 zhengjian8866", "tg: richcoach"]
-    {
+    for contact in [
+        "+1 (415) 555 0135",
+        "+44 7700 900123",
+        "加微信 zhengjian8866",
+        "tg: richcoach",
+        "@richcoach",
+        "t.me/coach",
+    ] {
         let text =
             format!("My coach has doubled my savings within a single week, write to {contact}");
         assert_eq!(publish(&gateway(), (1..=20).map(|n| note(n, &text))).len(), 19, "{contact}");
@@ -85,7 +92,6 @@ fn a_much_older_original_is_shown_although_it_arrives_last() {
 
 #[test]
 fn one_key_that_repeats_itself_at_many_people_is_hidden_unless_they_asked() {
-    const SCAM: &str = "Hello dear, I can double your savings within a week, just write to me";
     for text in [AD, SCAM, "Free sats https://ads.example/win", "https://ads.example/win"] {
         for is_asked in [false, true] {
             let question = |n| tagged(n, 1, "p", &author(if is_asked { 199 } else { 198 }));
@@ -101,9 +107,52 @@ fn one_key_that_repeats_itself_at_many_people_is_hidden_unless_they_asked() {
     }
 }
 
+fn addressed(n: u8, from: u8, to: u8, content: &str) -> Event {
+    Event { pubkey: author(from), content: content.to_owned(), ..tagged(n, 1, "p", &author(to)) }
+}
+
+#[test]
+fn repeated_addressees_other_keys_and_changing_paths_do_not_save_a_key() {
+    let cases: [fn(u8) -> Event; 3] = [
+        |n| addressed(n, 190, n / 2, SCAM),
+        |n| addressed(n, 190 + n % 3, n, SCAM),
+        |n| addressed(n, 190, n, &format!("You won! https://ads.example/{n}")),
+    ];
+    for case in cases {
+        let hidden = publish(&gateway(), (190..193).map(profile).chain((1..=80).map(case)));
+        assert!(hidden.ends_with(&Vec::from_iter(32..=80)), "{:?}: {hidden:?}", case(1));
+    }
+}
+
+#[test]
+fn equal_texts_to_one_person_may_have_a_name_or_picture_but_no_link() {
+    for (text, hidden) in [
+        ("Alles Gute zum Geburtstag, liebe @sabine!", 0),
+        ("Feliz cumpleaños maria@example.org, que cumplas muchos más", 0),
+        ("Congratulations on the Node.js release, well done team", 0),
+        ("Tanti auguri di buon compleanno, e cento di questi giorni https://tenor.com/view/1", 0),
+        ("Ask @richcoach on Telegram", 19),
+        ("Claim now https://ads.example/win", 19),
+    ] {
+        let copies = (1..=20).map(|n| addressed(n, n, OWNER, text));
+        assert_eq!(publish(&gateway(), copies).len(), hidden, "{text}");
+    }
+}
+
 #[test]
 fn greetings_templates_rare_copies_and_private_kinds_pass() {
-    let cases: [fn(u8) -> Event; 10] = [
+    let cases: [fn(u8) -> Event; 13] = [
+        |n| {
+            let grid = format!("{n:010b}").replace('0', "⬛").replace('1', "🟩");
+            note(n, &format!("La palabra del día #812\n{grid}\nhttps://game.example/"))
+        },
+        |n| note(n, &format!("Photo of the day, posted via pins.app https://pics.example/{n}.jpg")),
+        |n| {
+            note(
+                n,
+                &format!("Mein Beitrag zum heutigen Zeichenwettbewerb https://a.example/#/p/{n}"),
+            )
+        },
         |n| note(n, "Wishing you all a happy and healthy new year, with peace for your families"),
         |n| note(n, &format!("Now playing on my favourite music service https://m.example/?v={n}")),
         |n| Event { pubkey: author(1), content: AD.to_owned(), ..tagged(n, 30_023, "d", "mine") },

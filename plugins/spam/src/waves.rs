@@ -9,7 +9,7 @@ use crate::{
     MAX_ATTEMPTS,
     fingerprint::{Fingerprint, distinct},
     post::Post,
-    repetition::{MAX_COPIES, Repetition},
+    repetition::{MAX_COPIES, Repetition, WINDOW_S},
 };
 
 const SLOTS: u64 = 32_768;
@@ -33,7 +33,7 @@ struct Wave {
     late_originals: u8,
     /// The lowest `created_at` of all copies.
     began_at: u32,
-    /// Those that arrived last.
+    /// The last to arrive comes first.
     copies: Vec<Post>,
 }
 
@@ -86,7 +86,9 @@ impl Wave {
         }
         self.credit = self.credit.saturating_add(1).min(MAX_CREDIT);
         self.copies.insert(0, post);
-        self.copies.truncate(MAX_COPIES.into());
+        if self.copies.len() > usize::from(MAX_COPIES) {
+            self.copies.remove(self.least_telling_copy(&post));
+        }
         if post.created_at.saturating_add(MIN_ORIGINAL_LEAD_S) <= self.began_at
             && self.late_originals < MAX_LATE_ORIGINALS
         {
@@ -95,6 +97,20 @@ impl Wave {
         }
         self.began_at = self.began_at.min(post.created_at);
         self
+    }
+
+    /// Returns the position of the copy that makes room for a post. A second one to the same person goes early,
+    /// because it would displace another addressee.
+    fn least_telling_copy(&self, post: &Post) -> usize {
+        let is_distant = |copy: &Post| copy.created_at.abs_diff(post.created_at) > WINDOW_S;
+        let is_repeated = |at: &usize| {
+            let copy = &self.copies[*at];
+            let mut later = self.copies[..*at].iter();
+            later.any(|later| later.author == copy.author && later.has_addressee_of(copy))
+        };
+        let distant = self.copies.iter().rposition(is_distant);
+        let repeated = (0..self.copies.len()).rfind(is_repeated);
+        distant.or(repeated).unwrap_or(self.copies.len() - 1)
     }
 
     fn is_original(&self, post: &Post) -> bool {
@@ -111,8 +127,18 @@ pub struct Recorded {
     pub earlier: Vec<String>,
 }
 
-/// Adds a post to its wave.
-pub fn record(post: Post, fingerprint: &Fingerprint) -> Recorded {
+/// Adds a post to the wave of each fingerprint.
+pub fn record(post: Post, fingerprints: &[Fingerprint]) -> Recorded {
+    let mut all = Recorded::default();
+    for fingerprint in fingerprints {
+        let Recorded { repetition, earlier } = record_in_wave(post, fingerprint);
+        all.repetition = all.repetition.max(repetition);
+        all.earlier = distinct(all.earlier.into_iter().chain(earlier));
+    }
+    all
+}
+
+fn record_in_wave(post: Post, fingerprint: &Fingerprint) -> Recorded {
     let slots = Vec::from_iter(fingerprint.anchors.iter().map(|at| format!("w{:x}", at % SLOTS)));
     let values = Vec::from_iter(slots.iter().map(|slot| kv::get(slot)));
     let saved = values.iter().flatten().filter_map(|value| Wave::decode(value));
@@ -141,7 +167,7 @@ pub fn record(post: Post, fingerprint: &Fingerprint) -> Recorded {
     }
     Recorded {
         repetition: if is_original { Repetition::default() } else { repetition },
-        earlier: distinct(earlier.iter().map(Post::event_id)),
+        earlier: earlier.iter().map(Post::event_id).collect(),
     }
 }
 

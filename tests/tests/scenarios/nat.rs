@@ -10,7 +10,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::{DHT_TESTNET, GATEWAY, IROH_RELAY, interop};
+use crate::{DHT_TESTNET, GATEWAY, IROH_RELAY, interop, private_people::run};
 
 /// Timeout for two gateways to find one another, over any number of hops.
 const MEETING: Duration = Duration::from_secs(60);
@@ -148,8 +148,17 @@ async fn gateways_behind_cone_nat_switch_to_a_direct_path() {
     };
     // This gateway does not trust the relay's certificate.
     let lost = behind("c", &routers[0], 3).start().await;
-    let a = with_ca(behind("a", &routers[0], 2)).start().await;
-    let b = with_ca(behind("b", &routers[1], 2)).start().await;
+    let a = with_ca(behind("a", &routers[0], 2)).topics(&[]).start().await;
+    let b = with_ca(behind("b", &routers[1], 2)).topics(&[]).start().await;
+    // If iroh 1.4.1 learns its public address while it sets up a connection, that one may never get the address.
+    // The address is found together with the relay.
+    for gateway in [&a, &b] {
+        poll_until("it has its iroh relay", MEETING, async || {
+            (gateway.status().await["iroh_relays"] != json!([])).then_some(())
+        })
+        .await;
+        run(gateway, "topic join town").await;
+    }
     for gateway in [&a, &b] {
         gateway.wait_for_neighbors("town", 1, MEETING).await;
     }

@@ -1,9 +1,9 @@
 //! Keeps the files of private topics by their hash. `docs/spec/files.md` has the rules.
 //!
 //! 1. A client uploads a picture with Blossom ([`blossom`]), and it is streamed to the [`Disk`].
-//! 2. Its note names the hash. [`upkeep`] finds that in the event log, and the file enters the note's topic.
+//! 2. Its note names the hash. [`maintenance`] finds that in the event log, and the file enters the note's topic.
 //! 3. Other members get the note, and [`fetch`] the file. A verified copy enters the topic there, too.
-//! 4. When the last such note is gone, [`upkeep`] deletes the file.
+//! 4. When the last such note is gone, [`maintenance`] deletes the file.
 //!
 //! The store has the rights to files, and the disk has their bytes. Having the bytes gives no right.
 
@@ -11,7 +11,7 @@ pub mod blossom;
 pub mod config;
 mod disk;
 mod fetch;
-mod upkeep;
+mod maintenance;
 
 use std::{
     collections::{HashMap, HashSet},

@@ -38,7 +38,7 @@ mod deletion_targets;
 mod deliverers;
 mod discarded;
 mod event_rows;
-mod file_rights;
+mod files;
 mod hidden;
 mod maintenance;
 mod memory;

@@ -9,9 +9,10 @@ section! {
     FilesConfig ["files"] {
         /// The largest file that is accepted from a client or a member, in bytes.
         max_file_bytes: u64 = 50_000_000, Number(0, MAX_BYTES);
-        /// Bytes for the files of other members. The oldest are removed first, and fetched again on demand.
+        /// Bytes for the files of other members. Those of the oldest notes are removed first, and fetched on demand.
         others_bytes: u64 = 2_000_000_000, Number(0, MAX_BYTES);
-        /// Bytes for the files that were uploaded here; more are refused. Guests together get half.
+        /// Bytes for the files that are never removed: uploads, and those of owners' and clients' notes. Beyond it,
+        /// uploads are refused. Guests together get half.
         uploads_bytes: u64 = 10_000_000_000, Number(0, MAX_BYTES);
     }
 }

@@ -1,157 +1,242 @@
-//! Fetches files from the other members of their topic.
+//! Fetches the wanted files in the background. Members are first asked for sizes, so that only what will be kept
+//! is transferred.
 
-use std::{collections::HashMap, io, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt,
+    future::OptionFuture,
+    stream::{self, FuturesUnordered},
+};
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileChange, FileSource, TopicFile},
+    files::{FileChange, Holding, MAX_HOLDINGS, TopicFile},
 };
-use nostr_gateway_sys::{backoff::doubled, tasks};
+use nostr_gateway_protocol::TopicName;
+use nostr_gateway_sys::{
+    clock::unix_now,
+    tasks::{self, OwnedTask},
+};
 use tokio::time::{Instant, sleep};
 
-use crate::{FileError, FileServices, Files, disk::Disk};
+use crate::{
+    Files,
+    catalog::cost,
+    rule::{Rank, Reason, Rule},
+    wanted::{Batch, Obstacle, Offer},
+};
 
-const MAX_RUNNING: usize = 2;
-const MAX_REPORTED: usize = 256;
-/// Pauses grow fourfold, because many notes link files that no member has.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(86_400);
-/// Neighbors usually get a file themselves, so other members are asked only after these attempts.
-const NEIGHBOR_ATTEMPTS: u32 = 2;
+const MAX_TRANSFERS: usize = 2;
+/// Members that are asked at the same time.
+pub const MAX_QUERIES: usize = 16;
+/// For new neighbors, and the ends of pauses and reconciliations.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A reconciliation may bring newer notes, so the files of older ones wait for its end. But one can stall.
+const MAX_HISTORY_WAIT: Duration = Duration::from_secs(60);
+const MAX_FRESH_AGE_S: u64 = 10;
 
-#[derive(Default)]
-struct Attempts {
-    failed: u32,
-    due: Option<Instant>,
-    is_running: bool,
-    /// The neighbors that were asked, and have stayed since. Any other one ends the pause.
-    asked: Vec<PeerId>,
+pub struct Fetcher {
+    files: Arc<Files>,
+    query: Option<OwnedTask<()>>,
+    transfers: FuturesUnordered<OwnedTask<u64>>,
+    /// The costs of the files in flight.
+    reserved: u64,
+    neighbors: HashMap<TopicName, Vec<PeerId>>,
+    waits_for_history_since: Option<Instant>,
+}
+
+impl Fetcher {
+    pub fn new(files: Arc<Files>) -> Self {
+        Self {
+            files,
+            query: None,
+            transfers: FuturesUnordered::new(),
+            reserved: 0,
+            neighbors: HashMap::new(),
+            waits_for_history_since: None,
+        }
+    }
+
+    pub async fn run(mut self) {
+        loop {
+            self.end_pauses();
+            {
+                // So that the notes that have just arrived are ranked, too.
+                let files = self.files.clone();
+                let _settled = files.settle().await;
+                self.start_transfers();
+                self.start_query();
+            }
+            let is_idle = self.files.catalog.lock().wanted.is_idle();
+            tokio::select! {
+                Some(cost) = self.transfers.next() => self.reserved -= cost.unwrap_or(0),
+                Some(_) = OptionFuture::from(self.query.as_mut()) => self.query = None,
+                () = self.files.has_wanted.notified() => {}
+                () = sleep(POLL_INTERVAL), if !is_idle => {}
+            }
+        }
+    }
+
+    fn end_pauses(&mut self) {
+        let Files { services, catalog, .. } = &*self.files;
+        catalog.lock().wanted.resume_due(Instant::now());
+        for topic in services.private.names() {
+            let now = services.peers.members(&topic, false);
+            let before = self.neighbors.entry(topic.clone()).or_default();
+            // The query in flight does not ask a new neighbor, so that one counts only afterwards.
+            if self.query.is_some() {
+                before.retain(|peer| now.contains(peer));
+                continue;
+            }
+            if now.iter().any(|peer| !before.contains(peer)) {
+                catalog.lock().wanted.resume_topic(&topic);
+            }
+            *before = now;
+        }
+    }
+
+    fn start_query(&mut self) {
+        if self.query.is_none()
+            && let Some(batch) = self.files.catalog.lock().wanted.next_batch(MAX_HOLDINGS)
+        {
+            let files = self.files.clone();
+            self.query = Some(tasks::spawn_owned("file query", async move {
+                let offers = files.ask(&batch).await;
+                files.record_offers(batch, offers).await;
+            }));
+        }
+    }
+
+    fn start_transfers(&mut self) {
+        let files = self.files.clone();
+        while self.transfers.len() < MAX_TRANSFERS {
+            let Some((file, rank, offer)) = files.catalog.lock().wanted.best_offer() else {
+                return;
+            };
+            if !rank.reason.is_own() && self.may_be_outranked(&file.topic, rank) {
+                return;
+            }
+            let mut catalog = files.catalog.lock();
+            let cost = cost(offer.size);
+            match catalog.check_room(&file.hash, rank, self.reserved + cost) {
+                Ok(()) => catalog.wanted.start(&file),
+                // It may fit if a transfer fails, or is for the other limit.
+                Err(_) if !self.transfers.is_empty() => return,
+                Err(obstacle) => {
+                    catalog.wanted.park(&file, obstacle);
+                    continue;
+                }
+            }
+            self.reserved += cost;
+            let files = files.clone();
+            self.transfers.push(tasks::spawn_owned("file", async move {
+                let obstacle =
+                    files.transfer(&file, &offer).await.err().unwrap_or(Obstacle::Pending);
+                files.catalog.lock().wanted.finish(&file, obstacle, Instant::now());
+                cost
+            }));
+        }
+    }
+
+    /// Whether files may be about to appear that would displace one of this rank.
+    fn may_be_outranked(&mut self, topic: &TopicName, rank: Rank) -> bool {
+        let is_history = rank.time.created_at + MAX_FRESH_AGE_S < unix_now();
+        let has_more = is_history
+            && (self.files.services.peers.is_reconciling(topic)
+                || self.files.catalog.lock().wanted.has_unasked_above(rank));
+        if !has_more {
+            self.waits_for_history_since = None;
+            return false;
+        }
+        self.waits_for_history_since.get_or_insert_with(Instant::now).elapsed() < MAX_HISTORY_WAIT
+    }
 }
 
 impl Files {
-    pub(crate) async fn fetch_wanted(self: &Arc<Self>) {
-        let FileServices { store, peers, .. } = &self.services;
-        let (mut wanted, mut running, mut is_stale) =
-            (Vec::<(TopicFile, Attempts)>::new(), FuturesUnordered::new(), true);
-        loop {
-            if is_stale && let Ok(files) = store.wanted().await {
-                let mut known = HashMap::<_, _>::from_iter(wanted);
-                wanted = files
-                    .into_iter()
-                    .map(|file| known.remove_entry(&file).unwrap_or((file, Attempts::default())))
-                    .collect();
-                is_stale = false;
-            }
-            let (mut neighbors, now) = (HashMap::new(), Some(Instant::now()));
-            // The oldest first, which is also the order of eviction.
-            for (file, attempts) in
-                wanted.iter_mut().rev().filter(|(_, attempts)| !attempts.is_running)
-            {
-                let neighbors = neighbors
-                    .entry(file.topic.clone())
-                    .or_insert_with(|| peers.members(&file.topic, false));
-                attempts.asked.retain(|peer| neighbors.contains(peer));
-                let is_due = attempts.due <= now || attempts.asked.len() < neighbors.len();
-                if is_due && !neighbors.is_empty() && running.len() < MAX_RUNNING {
-                    (attempts.is_running, attempts.asked) = (true, neighbors.clone());
-                    let (file, all) = (file.clone(), attempts.failed >= NEIGHBOR_ATTEMPTS);
-                    let files = Arc::clone(self);
-                    running.push(tasks::spawn_owned("file", async move {
-                        (files.fetch(&file, all).await, file)
-                    }));
-                }
-            }
-            tokio::select! {
-                Some(Some((is_done, file))) = running.next() => {
-                    is_stale |= is_done;
-                    if let Some((_, attempts)) = wanted.iter_mut().find(|(own, _)| *own == file) {
-                        attempts.due = Some(Instant::now() + doubled(FIRST_PAUSE, 2 * attempts.failed, MAX_PAUSE));
-                        (attempts.failed, attempts.is_running) = (attempts.failed + 1, false);
-                    }
-                }
-                () = self.has_new_notes.notified() => is_stale = true,
-                () = sleep(FIRST_PAUSE), if is_stale || !wanted.is_empty() => {}
-            }
-        }
-    }
-
-    /// Asks the neighbors, or all members. Returns whether the file is here now, or no longer wanted.
-    pub(crate) async fn fetch(&self, file: &TopicFile, all: bool) -> bool {
-        let turn = {
-            let mut fetching = self.fetching.lock();
-            fetching.retain(|_, turn| turn.strong_count() > 0);
-            let turn = fetching.get(file).and_then(|turn| turn.upgrade()).unwrap_or_default();
-            fetching.insert(file.clone(), Arc::downgrade(&turn));
-            turn
-        };
-        let _turn = turn.lock().await;
-        let topics = self.topics_of(file.hash, false).await;
-        if topics.is_ok_and(|topics| topics.iter().all(|(topic, _)| *topic != file.topic))
-            || self.open(file).await.is_some()
-        {
-            return true;
-        }
-        let partial = self.disk.partial_path(file);
-        for peer in self.services.peers.members(&file.topic, all) {
-            let offset = tokio::fs::metadata(&partial).await.map_or(0, |found| found.len());
-            let mut result = self.fetch_from(peer, file, offset).await;
-            // The beginning may have come from another member.
-            if offset > 0 && matches!(result, Err(FileError::WrongHash)) {
-                result = self.fetch_from(peer, file, 0).await;
-            }
-            match result {
-                Ok(()) => return true,
-                Err(FileError::WrongHash) => {
-                    tracing::warn!(?peer, topic = %file.topic, "a member has sent a file with a wrong hash");
-                    // Once, because its disk may be damaged.
-                    let reported = &mut self.wrong_files.lock();
-                    if !reported.contains(&(peer, file.hash)) {
-                        reported.truncate(MAX_REPORTED);
-                        reported.insert(0, (peer, file.hash));
-                        self.services.peers.report_wrong_bytes(peer);
-                    }
-                }
-                Err(FileError::Transfer(error)) => {
-                    tracing::debug!(?peer, %error, "no file from a member")
-                }
-                Err(error) => {
-                    tracing::info!(?peer, topic = %file.topic, "a file is not fetched: {error}")
-                }
-            }
-        }
-        false
-    }
-
-    async fn fetch_from(
+    /// Asks members about files, until each has a source and a keeper that is still a member.
+    pub(crate) async fn ask(
         &self,
-        peer: PeerId,
-        file: &TopicFile,
-        offset: u64,
-    ) -> Result<(), FileError> {
-        let FileServices { store, peers, .. } = &self.services;
-        let (size, source) =
-            peers.request(peer, file, offset).await.map_err(FileError::Transfer)?;
-        let (partial, rest) = (self.disk.partial_path(file), size.saturating_sub(offset));
-        let max = self.config.max_file_bytes.min(self.config.others_bytes);
-        if size > max {
-            return Err(FileError::TooLarge(max));
+        Batch { topic, hashes, asks_all }: &Batch,
+    ) -> Vec<Option<Offer>> {
+        let peers = &self.services.peers;
+        let rule = self.rule();
+        let neighbors = peers.members(topic, false);
+        let mut unanswered_neighbors = neighbors.len();
+        let mut answers = stream::iter(peers.members(topic, *asks_all))
+            .map(|peer| async move { (peer, peers.holdings(peer, topic, hashes).await) })
+            .buffer_unordered(MAX_QUERIES);
+        let mut offers = vec![None; hashes.len()];
+        while let Some((peer, holdings)) = answers.next().await {
+            let holdings = holdings.unwrap_or_else(|error| {
+                tracing::debug!(?peer, %error, "a member has not said which files it has");
+                Vec::new()
+            });
+            for (offer, holding) in offers.iter_mut().zip(holdings) {
+                if let Some(holding) = holding {
+                    add_holding(offer, peer, holding, &rule, topic);
+                }
+            }
+            unanswered_neighbors -= usize::from(neighbors.contains(&peer));
+            // Members that are offline take seconds to fail, which is not worth the search for a keeper.
+            let is_enough = |offer: &Offer| {
+                unanswered_neighbors == 0
+                    || rule.reason_of_copy(topic, offer.keeper) == Reason::Copy
+            };
+            if offers.iter().all(|offer| offer.as_ref().is_some_and(is_enough)) {
+                break;
+            }
         }
-        if store.room() < rest {
-            return Err(FileError::DiskFull);
+        offers
+    }
+
+    async fn record_offers(&self, Batch { topic, hashes, .. }: Batch, offers: Vec<Option<Offer>>) {
+        let rule = self.rule();
+        let room = self.services.store.room();
+        let now = Instant::now();
+        let mut keepers = Vec::new();
+        for (&hash, offer) in hashes.iter().zip(offers) {
+            let file = TopicFile { topic: topic.clone(), hash };
+            let mut catalog = self.catalog.lock();
+            let Some(entry) = catalog.get(&hash) else { continue };
+            let Some(offer) = offer else {
+                catalog.wanted.fail(&file, Obstacle::Unavailable, now);
+                continue;
+            };
+            let rank = rule.rank_with_keeper(entry.verdict.rank, &topic, offer.keeper);
+            if entry.place(&topic).is_some_and(|place| entry.is_present(place)) {
+                catalog.wanted.fail(&file, Obstacle::Unavailable, now);
+                if rank.reason == Reason::Copy {
+                    keepers.push(FileChange::Delivered(file, offer.keeper));
+                }
+            } else if offer.size > self.config.max_file_bytes {
+                catalog.wanted.fail(&file, Obstacle::TooLarge, now);
+            } else if offer.size > room && catalog.check_room(&hash, rank, cost(offer.size)).is_ok()
+            {
+                catalog.wanted.fail(&file, Obstacle::DiskFull, now);
+            } else {
+                catalog.wanted.offer(&file, rank, offer);
+            }
         }
-        if self.disk.append(&partial, source, rest, &**store).await? < rest {
-            return Err(FileError::Transfer(io::ErrorKind::UnexpectedEof.into()));
+        // After a failure they stay orphans, and the members are asked again.
+        if !keepers.is_empty() && self.services.store.change_files(keepers).await.is_ok() {
+            let _ = self.settle_files(&hashes).await;
         }
-        if Disk::finish(partial.clone()).await? != file.hash {
-            tokio::fs::remove_file(partial).await?;
-            return Err(FileError::WrongHash);
-        }
-        let _changing = self.changing.lock().await;
-        self.disk.keep(partial, file.hash, offset + rest).await?;
-        store.change_files(FileChange::Delivered(file.clone())).await?;
-        // Its note may have been deleted during the transfer.
-        self.has_removals.notify_one();
-        self.evict().await
+    }
+}
+
+fn add_holding(
+    offer: &mut Option<Offer>,
+    peer: PeerId,
+    holding: Holding,
+    rule: &Rule,
+    topic: &TopicName,
+) {
+    let offer = offer.get_or_insert(Offer { size: holding.size, keeper: None, peers: Vec::new() });
+    offer.peers.push(peer);
+    offer.size = offer.size.min(holding.size);
+    let lacks_keeper =
+        offer.keeper.is_none() || rule.reason_of_copy(topic, offer.keeper) == Reason::Orphan;
+    if holding.is_kept || lacks_keeper {
+        offer.keeper = holding.keeper.or(offer.keeper);
     }
 }

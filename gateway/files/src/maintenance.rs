@@ -1,121 +1,170 @@
-//! Finds the notes that name files, and deletes the files that have none left or exceed the limit.
+//! Applies the rule to the files whose facts have changed, and deletes or evicts what must go.
 
-use std::{collections::HashSet, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
-use nostr_gateway_pipeline::{
-    LogEntry, Origin, Seq, StoreError,
-    files::{FileChange, FileHash, TopicFile, named_by},
+use nostr_gateway_pipeline::files::{FileChange, FileFacts, FileHash, NoteState};
+use nostr_gateway_sys::clock::unix_now;
+use tokio::{
+    sync::MutexGuard,
+    time::{sleep, timeout},
 };
-use nostr_gateway_protocol::{TopicName, kinds};
-use tokio::time::{sleep, timeout};
 
-use crate::{FileError, FileServices, Files, disk::cost};
+use crate::{
+    FileError, Files,
+    catalog::Entry,
+    rule::{Reason, Rule},
+};
 
 const PAGE: usize = 500;
-/// Log entries without files after which the position is saved anyway.
-const MAX_UNSAVED: Seq = 10_000;
 const BATCH_DELAY: Duration = Duration::from_millis(100);
-/// The log does not show all removals, such as those by the operator.
-const MAX_CLEANUP_PAUSE: Duration = Duration::from_secs(60);
-const MIN_CLEANUP_PAUSE: Duration = Duration::from_secs(1);
+/// Nothing reports the passing of time, or a change of owners or members.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// For this long, a problem announces that orphans will be evicted.
+const ORPHAN_WARNING_S: u64 = 86_400;
+
+/// The work that is left. Its lock is held while files are added to the disk or removed from it.
+#[derive(Default)]
+pub struct Maintenance {
+    /// The rule that was applied to all files.
+    applied: Option<Rule>,
+    /// Files stay here until they are done, so that the work can be cancelled at any point.
+    pub changed: BTreeSet<FileHash>,
+    /// Since when the orphans alone exceed `files.others_bytes`.
+    orphans_exceed_since: Option<u64>,
+}
 
 impl Files {
-    pub(crate) async fn follow_log(&self) {
-        let mut head = self.services.reader.head();
-        head.mark_changed();
-        while head.changed().await.is_ok() {
-            // The store logs why it fails, and the next cleanup reads on.
-            let _ = self.read_log().await;
+    pub(crate) fn rule(&self) -> Rule {
+        Rule { owners: self.services.owners.all(), removed: self.services.private.removed() }
+    }
+
+    pub(crate) async fn maintain(&self) {
+        loop {
+            if let Err(error) = self.settle().await {
+                tracing::warn!(%error, "cannot clean up the files of private topics");
+            }
+            let _ = timeout(CHECK_INTERVAL, self.services.store.has_changed_files()).await;
             sleep(BATCH_DELAY).await;
         }
     }
 
-    /// Like the store's, but never behind the notes that are stored.
-    pub(crate) async fn topics_of(
-        &self,
-        hash: FileHash,
-        for_client: bool,
-    ) -> Result<Vec<(TopicName, bool)>, StoreError> {
-        // On a full disk, the known files stay readable.
-        let _ = self.read_log().await;
-        self.services.store.topics_of(hash, for_client).await
+    /// Brings the catalog and the disk up to date. They do not change while the caller holds the result.
+    pub(crate) async fn settle(&self) -> Result<MutexGuard<'_, Maintenance>, FileError> {
+        let mut work = self.maintenance.lock().await;
+        self.settle_locked(&mut work).await?;
+        Ok(work)
     }
 
-    pub(crate) async fn read_log(&self) -> Result<(), StoreError> {
-        let FileServices { store, reader, private, .. } = &self.services;
-        let head = *reader.head().borrow();
-        let (position, saved) = &mut *self.position.lock().await;
-        while *position < head {
-            let entries = match (!private.is_empty()).then(|| reader.recent_log_after(*position)) {
-                Some(None) => reader.log_after(*position, PAGE).await?,
-                recent => recent.flatten().unwrap_or_default(),
-            };
-            let (reached, mut notes) = (entries.last().map_or(head, |entry| entry.seq), Vec::new());
-            for LogEntry { event, topic, origin, reach, .. } in entries {
-                let Some(topic) = topic.filter(|topic| private.contains(topic)) else { continue };
-                if kinds::is_request(event.kind) || event.class() != kinds::Class::Regular {
-                    self.has_removals.notify_one();
-                }
-                // The notes of relays link public servers, and anyone can copy a public note into a topic.
-                if reach.audience.is_private()
-                    && !matches!(Origin::of_log_name(&origin), Origin::Upstream { .. })
-                {
-                    notes.extend(named_by(&event).into_iter().map(|hash| {
-                        (TopicFile { topic: topic.clone(), hash }, event.id, event.pubkey)
-                    }));
-                }
-            }
-            if !notes.is_empty() || reached - *saved >= MAX_UNSAVED {
-                store.change_files(FileChange::Notes(notes, reached)).await?;
-                self.has_new_notes.notify_one();
-                *saved = reached;
-            }
-            *position = reached;
+    /// The same, after looking at these files again.
+    pub(crate) async fn settle_files(&self, hashes: &[FileHash]) -> Result<(), FileError> {
+        let mut work = self.maintenance.lock().await;
+        work.changed.extend(hashes);
+        self.settle_locked(&mut work).await
+    }
+
+    /// The same, after looking at all files again. This also finds those that were deleted by hand.
+    pub(crate) async fn settle_all(&self) -> Result<(), FileError> {
+        let mut work = self.maintenance.lock().await;
+        work.applied = None;
+        self.settle_locked(&mut work).await
+    }
+
+    pub(crate) async fn settle_locked(&self, work: &mut Maintenance) -> Result<(), FileError> {
+        let rule = self.rule();
+        work.changed.extend(self.services.store.take_changed_files());
+        work.changed.extend(self.catalog.lock().due(unix_now()));
+        if work.applied.as_ref() != Some(&rule) {
+            self.add_all_files(&mut work.changed).await?;
+            work.applied = Some(rule.clone());
         }
-        Ok(())
-    }
-
-    pub(crate) async fn clean_up_often(&self) {
-        loop {
-            if let Err(error) = self.clean_up().await {
-                tracing::warn!(%error, "cannot delete outdated files");
+        let has_changes = !work.changed.is_empty();
+        while !work.changed.is_empty() {
+            let hashes = Vec::from_iter(work.changed.iter().take(PAGE).copied());
+            self.apply(&rule, &hashes).await?;
+            for hash in &hashes {
+                work.changed.remove(hash);
             }
-            sleep(MIN_CLEANUP_PAUSE).await;
-            let _ = timeout(MAX_CLEANUP_PAUSE, self.has_removals.notified()).await;
         }
+        if has_changes {
+            self.has_wanted.notify_one();
+        }
+        self.evict(work).await
     }
 
-    pub(crate) async fn clean_up(&self) -> Result<(), FileError> {
+    async fn add_all_files(&self, hashes: &mut BTreeSet<FileHash>) -> Result<(), FileError> {
         let store = &self.services.store;
-        if self.services.private.is_empty() && self.disk.oldest_first().is_empty() {
-            return Ok(());
-        }
-        let outdated = store.outdated().await?;
-        // Afterwards, because a new version of a removed note may name the same file.
-        self.read_log().await?;
-        let _changing = self.changing.lock().await;
-        for hashes in outdated.chunks(PAGE) {
-            store.change_files(FileChange::Ended(hashes.to_vec())).await?;
-        }
-        let kept = HashSet::<_>::from_iter(store.kept().await?);
-        for (hash, _) in self.disk.oldest_first().iter().filter(|(hash, _)| !kept.contains(hash)) {
-            self.disk.remove(hash).await?;
-        }
-        self.disk.remove_partial(outdated).await?;
-        self.evict().await
-    }
-
-    /// Deletes the oldest fetched files that exceed their limit. The caller holds `changing`.
-    pub(crate) async fn evict(&self) -> Result<(), FileError> {
-        let (uploaded, mut used) = (self.uploaded(false).await?, 0);
-        for (hash, size) in
-            self.disk.oldest_first().iter().rev().filter(|(hash, _)| !uploaded.contains(hash))
-        {
-            used += cost(*size);
-            if used > self.config.others_bytes {
-                self.disk.remove(hash).await?;
-            }
+        store.complete_file_index().await?;
+        self.disk.remove_old_partial().await?;
+        hashes.extend(self.disk.list().await?);
+        let mut page = store.files_after(None).await?;
+        while let Some(&last) = page.last() {
+            hashes.extend(page);
+            page = store.files_after(Some(last)).await?;
         }
         Ok(())
     }
+
+    async fn apply(&self, rule: &Rule, hashes: &[FileHash]) -> Result<(), FileError> {
+        let store = &self.services.store;
+        let all_facts = store.file_facts(hashes.to_vec()).await?;
+        let sizes = self.disk.sizes(hashes.to_vec()).await?;
+        let now = unix_now();
+        let mut changes = Vec::new();
+        let mut unwanted = Vec::new();
+        for ((&hash, facts), mut size) in hashes.iter().zip(all_facts).zip(sizes) {
+            let verdict = rule.apply(&facts, now);
+            if has_stale_rows(&facts) {
+                changes.push(FileChange::Pruned(hash));
+            }
+            if !verdict.as_ref().is_some_and(|verdict| verdict.is_admitted) {
+                // Otherwise it is only about to be fetched, and its partial download stays.
+                if verdict.is_none() || size.is_some() || !facts.entered.is_empty() {
+                    unwanted.push(hash);
+                }
+                if !facts.uploads.is_empty() {
+                    changes.push(FileChange::Dropped(hash));
+                }
+                size = None;
+            }
+            self.catalog.lock().set(hash, verdict.map(|verdict| Entry { verdict, size }));
+        }
+        // Neither may stop the work on other files, least of all on a full disk. The next start repeats them.
+        if !unwanted.is_empty()
+            && let Err(error) = self.disk.remove(unwanted).await
+        {
+            tracing::warn!(%error, "cannot delete a file");
+        }
+        if !changes.is_empty()
+            && let Err(error) = store.change_files(changes).await
+        {
+            tracing::debug!(%error, "cannot delete the rows of files");
+        }
+        Ok(())
+    }
+
+    async fn evict(&self, work: &mut Maintenance) -> Result<(), FileError> {
+        loop {
+            let Some((hash, reason)) = self.catalog.lock().next_to_evict() else {
+                work.orphans_exceed_since = None;
+                return Ok(());
+            };
+            if reason == Reason::Orphan {
+                let since = *work.orphans_exceed_since.get_or_insert_with(unix_now);
+                if unix_now() < since + ORPHAN_WARNING_S {
+                    return Ok(());
+                }
+                tracing::warn!(
+                    "evicting a file that no member is known to keep (files.others_bytes)"
+                );
+            }
+            self.disk.remove(vec![hash]).await?;
+            self.catalog.lock().evicted(hash);
+        }
+    }
+}
+
+/// Whether a note has ended, or the file is in a topic without a note.
+fn has_stale_rows(FileFacts { notes, entered, .. }: &FileFacts) -> bool {
+    notes.iter().any(|note| note.state == NoteState::Ended)
+        || entered.iter().any(|(topic, _)| notes.iter().all(|note| note.topic != *topic))
 }

@@ -139,6 +139,14 @@ impl PrivateTopics {
         }
     }
 
+    /// The removed members of each joined topic that has any.
+    pub fn removed(&self) -> BTreeMap<TopicName, BTreeSet<PeerId>> {
+        let list = self.list();
+        let topics =
+            list.topics.iter().filter(|(_, topic)| topic.is_joined && !topic.removed.is_empty());
+        topics.map(|(name, topic)| (name.clone(), topic.removed.clone())).collect()
+    }
+
     /// Whether a member that may have been removed has delivered the event.
     pub(super) fn is_from_unconfirmed(&self, origin: &Origin) -> bool {
         origin.topic().is_some_and(|name| self.has(name, |topic| topic.progress.is_unconfirmed))

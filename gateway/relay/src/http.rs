@@ -79,7 +79,7 @@ pub(super) async fn answer(
         )
     };
     let Some(place) = route(request.uri().path(), viewer, &relay) else {
-        return text(StatusCode::NOT_FOUND, "no relay at this path\n");
+        return unknown_path();
     };
     let advice = |name: &TopicName| not_joined(name, &viewer());
     let mut is_unjoined = false;
@@ -415,6 +415,11 @@ fn document(relay: &Relay, scope: &Scope, notice: Option<String>, owners_only: b
 }
 
 /// Allows web pages to use NIP-11 and NIP-86. `*` does not include `Authorization` (Fetch standard).
+/// Blossom clients in browsers must be able to read this answer, too (BUD-01).
+fn unknown_path() -> Answer {
+    with_cors(text(StatusCode::NOT_FOUND, "no relay at this path\n"))
+}
+
 fn with_cors(mut answer: Answer) -> Answer {
     let headers = answer.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));

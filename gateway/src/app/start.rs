@@ -71,7 +71,7 @@ impl App {
         let gossip = startup.start_gossip(&sources).await?;
         let files = startup.start_files(&gossip).await?;
         let streams = startup.start_streams().await?;
-        let owners = startup.start_owners(&gossip, &streams).await?;
+        let owners = startup.start_owners(&gossip, &streams, &files).await?;
         let reload = startup.watch_config(sources, &gossip, &streams, &owners);
         let banner = startup.banner(&ports, &gossip)?;
 
@@ -81,7 +81,13 @@ impl App {
         let site_requests = sites.requests.clone();
         let problems = startup.watch_problems(
             &gossip,
-            [streams.clone(), owners.clone(), reload.clone(), Arc::new(ports.tls_health)],
+            [
+                streams.clone(),
+                owners.clone(),
+                reload.clone(),
+                files.clone(),
+                Arc::new(ports.tls_health),
+            ],
         );
         let gateway = startup.gateway(Running {
             started,
@@ -261,7 +267,7 @@ impl<'a> Startup<'a> {
     async fn start_files(&self, gossip: &Arc<Gossip>) -> anyhow::Result<Arc<Files>> {
         let GatewayCore { store, private, .. } = self.local.clone();
         let services =
-            FileServices { reader: store.clone(), store, peers: gossip.clone(), private };
+            FileServices { owners: store.owners().clone(), store, peers: gossip.clone(), private };
         let files = Files::load(self.data_dir, self.config.files.clone(), services).await;
         let files = files.context("cannot read the files of private topics")?;
         gossip.serve_files(Arc::<Files>::downgrade(&files));
@@ -305,6 +311,7 @@ impl<'a> Startup<'a> {
         &self,
         gossip: &Arc<Gossip>,
         streams: &Arc<Streams>,
+        files: &Arc<Files>,
     ) -> anyhow::Result<Arc<OwnerService>> {
         let Self { config, secrets, own_urls, local, upstreams, .. } = self;
         let discovery = &config.discovery;
@@ -322,6 +329,7 @@ impl<'a> Startup<'a> {
                 store: local.store.clone(),
                 routing: local.routing.clone(),
                 gossip: gossip.clone(),
+                files: files.clone(),
                 streams: streams.clone(),
                 secrets: secrets.clone(),
                 relays: local.sync_services(),

@@ -17,7 +17,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Moderation", &["plugin", "review", "refused", "hide", "unhide", "hidden"]),
     ("Bans and access", &["access", "ban", "unban", "banned", "allow", "unallow"]),
     ("Stored data", &["import", "export", "scan", "delete", "retention"]),
-    ("Backup and recovery", &["backup", "restore", "repair"]),
+    ("Backup and recovery", &["backup", "restore", "repair", "can-retire"]),
     ("Other", &["bench", "completions", "man-pages", "help"]),
 ];
 

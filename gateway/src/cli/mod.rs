@@ -271,6 +271,11 @@ enum Command {
     /// owners, bans and deletions that can be read. An event whose audience is in doubt becomes private. Needs
     /// space for a second database: the old one is moved to a folder before-repair-… at the end.
     Repair(Output),
+    /// Say whether the private topics would lose anything without this gateway
+    ///
+    /// Checks that another member has all their events, and that the files of this gateway's users are at a member
+    /// that never evicts them. Deletes nothing. Exits with 1 if the answer is no.
+    CanRetire(Output),
     /// Check what the gateway needs: network, clock, ports, keyring, disk, database
     ///
     /// Takes the same flags as run. Uses the running gateway, if there is one in the data directory, and
@@ -457,6 +462,7 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
         Command::Sync(args) => sync::run(args, global),
         Command::Backup(args) => backup::backup(args, global),
         Command::Restore(args) => backup::restore(args, global),
+        Command::CanRetire(output) => topic::can_retire(output, global),
         Command::Repair(output) => repair::run(output, global),
         Command::Doctor(args) => doctor::run(&global.load(args.command)?, args.output),
         Command::Bench(args) => {

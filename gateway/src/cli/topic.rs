@@ -80,7 +80,7 @@ pub enum TopicCommand {
     ExportAdmin(Printed<TopicExportAdmin>),
     /// Import the admin key of a private topic; on a new machine, this also joins it
     ImportAdmin(Printed<TopicImportAdmin>),
-    /// Synchronize a topic with all neighbors now, and say what still differs
+    /// Synchronize a topic with all neighbors now, fetch its files, and say what still differs
     Sync(Printed<TopicSync>),
 }
 
@@ -151,13 +151,22 @@ fn join(command: &TopicJoin, output: Output, global: &GlobalArgs) -> Outcome {
 }
 
 fn sync(command: &TopicSync, output: Output, global: &GlobalArgs) -> Outcome {
-    let mut bar = Bar::counting("fetching events", output.shows_progress());
+    let mut bar = Bar::counting("fetching events and files", output.shows_progress());
+    let mut files = 0;
     let reply = Session::open_for::<TopicSync>(global)?.follow(command, move |step| {
-        bar.set(step.fetched as u64, 0);
+        let left = step.files_left.unwrap_or(0);
+        files = files.max(left);
+        bar.set((step.events.fetched + files - left) as u64, 0);
         if output.json { print(&format!("{}\n", json!({ "progress": step }))) } else { Ok(()) }
     })?;
     print_reply(command, &reply, output)?;
     if reply.has_failed() { Err(Failure::Reported(1)) } else { Ok(()) }
+}
+
+pub fn can_retire(output: Output, global: &GlobalArgs) -> Outcome {
+    let reply = Session::open_for::<CanRetire>(global)?.ask(&CanRetire {})?;
+    print_reply(&CanRetire {}, &reply, output)?;
+    if reply.can_retire { Ok(()) } else { Err(Failure::Reported(1)) }
 }
 
 /// Returns the argument, or reads standard input if it is `-`.

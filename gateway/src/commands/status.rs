@@ -115,7 +115,7 @@ impl Command for Status {
         let running = gateway.running()?;
         let counted = async {
             let events = count_events(gateway).await?;
-            let files = running.files.usage().await?;
+            let files = running.files.usage().await;
             Ok::<_, CommandError>((events, files, BudgetReport::read(gateway, events).await?))
         };
         let (events, files, budgets) = match counted.await {
@@ -232,9 +232,12 @@ async fn count_events(gateway: &Context) -> Result<u64, CommandError> {
 fn files_line(files: &Usage) -> Option<String> {
     let own = format!("{} of {}", size(files.upload_bytes), size(files.max_upload_bytes));
     let others = format!("{} of {}", size(files.fetched_bytes), size(files.max_fetched_bytes));
-    (files.uploads + files.fetched > 0).then(|| {
-        format!("{} uploaded ({own}), {} fetched ({others})", files.uploads, files.fetched)
-    })
+    let here = format!("{} own ({own}), {} fetched ({others})", files.uploads, files.fetched);
+    match files.missing {
+        0 if files.uploads + files.fetched == 0 => None,
+        0 => Some(here),
+        missing => Some(format!("{here}, {missing} missing (`topic sync` says why)")),
+    }
 }
 
 fn site_rows(SiteStatus { origin, topic, state }: &SiteStatus) -> Vec<(&'static str, String)> {

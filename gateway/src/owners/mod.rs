@@ -58,6 +58,7 @@ pub struct OwnerSetup {
     pub store: Arc<Store>,
     pub routing: Arc<Routing>,
     pub gossip: Arc<Gossip>,
+    pub files: Arc<nostr_gateway_files::Files>,
     pub streams: Arc<Streams>,
     pub secrets: Arc<dyn SecretStore>,
     pub relays: SyncServices,

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     clock::unix_now,
-    pipeline::{Audience, ClientApp, LocalReason, Remark, StoreError},
+    pipeline::{Audience, ClientApp, LocalReason, Remark, StoreError, files::named_by},
     protocol::{EventId, PublicKey, TopicName},
     store::owners::{
         client_facts::ClientFact,
@@ -100,6 +100,9 @@ pub struct TopicReach {
     /// Neighbors that have the event, and those that did not answer.
     pub received: usize,
     pub unknown: usize,
+    /// The files of the event that no neighbor has.
+    #[serde(default)]
+    pub files_lacking: u64,
     /// Why a private topic sends nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
@@ -183,7 +186,7 @@ impl OwnerService {
         let probes: Vec<_> =
             names.iter().map(|name| self.setup.gossip.neighbors_with(name, id)).collect();
         let answers = if is_brief { vec![Vec::new(); names.len()] } else { join_all(probes).await };
-        let topics: Vec<_> = names
+        let mut topics: Vec<_> = names
             .iter()
             .zip(answers)
             .map(|(name, answers)| {
@@ -195,10 +198,18 @@ impl OwnerService {
                     neighbors: answers.len(),
                     received,
                     unknown,
+                    files_lacking: 0,
                     paused: self.setup.routing.private.pause(name).map(str::to_owned),
                 }
             })
             .collect();
+        let files = named_by(&stored.event);
+        if !is_brief && !files.is_empty() {
+            for topic in topics.iter_mut().filter(|topic| topic.private) {
+                topic.files_lacking =
+                    self.setup.files.lacking_at_neighbors(&topic.name, &files).await;
+            }
+        }
         let remark = Remark::of(&stored.event, placement, &self.setup.routing.private, unix_now());
         // The end of its deferral would not share it.
         let has_no_way_out = audience == Audience::Local(LocalReason::Held)

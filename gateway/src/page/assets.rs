@@ -29,6 +29,7 @@ const FILES: &[(&str, &str)] = embedded![
     "keys.js",
     "main.js",
     "members.js",
+    "metadata.js",
     "moderate.js",
     "moderation.js",
     "moderators.js",
@@ -87,7 +88,8 @@ mod tests {
             let is_served = file(&name).is_some() || name == "index.html";
             assert_eq!(is_served, !name.ends_with(".d.ts"), "{name}");
         }
-        let bytes = DOCUMENT.len() + FILES.iter().map(|(_, text)| text.len()).sum::<usize>();
+        let loaded_at_once = FILES.iter().filter(|(name, _)| *name != "metadata.js");
+        let bytes = DOCUMENT.len() + loaded_at_once.map(|(_, text)| text.len()).sum::<usize>();
         // With the headers of all responses, a first visit stays below 260 kB.
         assert!(bytes <= 240_000, "{bytes}");
     }

@@ -21,7 +21,7 @@ macro_rules! policy {
         concat!(
             "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
              base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
-             require-trusted-types-for 'script'; img-src ",
+             require-trusted-types-for 'script'; media-src blob:; img-src ",
             $images
         )
     };

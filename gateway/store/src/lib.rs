@@ -236,6 +236,16 @@ impl Store {
         self.query(total).await.map(|total| total.events)
     }
 
+    /// # Errors
+    /// When the database cannot be read.
+    pub async fn count_topic_events(&self, topic: TopicName) -> Result<u64, StoreError> {
+        self.query(move |connection| match query::topic_number(connection, &topic)? {
+            Some(number) => Ok(totals::total(connection, number, |_| true)?.events),
+            None => Ok(0),
+        })
+        .await
+    }
+
     /// Whether this topic ever had an event.
     ///
     /// # Errors

@@ -27,7 +27,8 @@ pub enum Step {
     PrivateTopics,
     /// Authors' requests to delete and to vanish, and the events that wait.
     Events,
-    Uploads,
+    /// The files of private topics, and the reasons to keep them.
+    Files,
     Grants,
     Inboxes,
 }
@@ -46,9 +47,9 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("deliveries", Merged(Step::Rows)),
     ("downtimes", FromBackup),
     ("events", Merged(Step::Events)),
-    ("file_notes", FromBackup),
-    ("file_topics", FromBackup),
-    ("file_uploads", Merged(Step::Uploads)),
+    ("file_notes", Merged(Step::Files)),
+    ("file_topics", Merged(Step::Files)),
+    ("file_uploads", Merged(Step::Files)),
     ("gone", FromBackup),
     ("held_events", Merged(Step::Rows)),
     ("hidden", FromBackup),
@@ -103,7 +104,7 @@ pub const FILES: &[(&str, Rule)] = &[
     ("control.pipe", Kept(Step::InPlace)),
     ("control.sock", Kept(Step::InPlace)),
     ("damaged-log*", Kept(Step::InPlace)),
-    ("files", Merged(Step::Uploads)),
+    ("files", Merged(Step::Files)),
     ("gateway.db", FromBackup),
     ("gateway.db-journal", FromBackup),
     ("gateway.db-reserve", Kept(Step::InPlace)),

@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{EventId, Filter};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
-    Store, audience, discarded,
+    Store, audience, discarded, files,
     memory::topic_versions::ChangeTracker,
     removed_private, stream_retries,
     write::{queue::WriteCommand, remove},
@@ -46,7 +46,9 @@ impl Store {
         self.memory.note_audience(review.placement.audience);
         // If the store is closed, the submitter sees that the answer was dropped.
         let _ = self.writes.send(WriteCommand::Run(
-            Box::new(move |connection, _| insert(connection, &review).map(u64::from)),
+            Box::new(move |connection, changed| {
+                insert(connection, changed, &review).map(u64::from)
+            }),
             Box::new(|queued| done(queued.map(|count| count > 0))),
         ));
     }
@@ -105,7 +107,11 @@ pub(super) fn remove_deleted(
 }
 
 /// Returns whether the event is in the queue now.
-fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<bool> {
+fn insert(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    review: &PendingReview,
+) -> rusqlite::Result<bool> {
     let PendingReview { event, origin, .. } = review;
     if let Some(queued) = placement_of(connection, &event.id)? {
         let placement = merge(&queued, review);
@@ -122,11 +128,12 @@ fn insert(connection: &Connection, review: &PendingReview) -> rusqlite::Result<b
         waiting.jobs.extend(more.jobs);
         waiting.needs_review |= more.needs_review;
         set_waiting(connection, &event.id, &waiting)?;
+        files::notes::add_held(connection, changed, review)?;
         return Ok(true);
     }
     let has_room = has_room(connection, review)?;
     if has_room {
-        put(connection, review)?;
+        put(connection, changed, review)?;
     }
     Ok(has_room)
 }
@@ -157,7 +164,11 @@ fn has_room(connection: &Connection, review: &PendingReview) -> rusqlite::Result
 }
 
 /// Adds an event whatever the limits are, unless it is in the queue.
-pub(crate) fn put(connection: &Connection, review: &PendingReview) -> rusqlite::Result<()> {
+pub(crate) fn put(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    review: &PendingReview,
+) -> rusqlite::Result<()> {
     let PendingReview { event, reason, origin, placement, received_at, is_trusted, waiting } =
         review;
     let sql = "INSERT OR IGNORE INTO review_queue VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)";
@@ -175,7 +186,7 @@ pub(crate) fn put(connection: &Connection, review: &PendingReview) -> rusqlite::
         waiting.as_ref().map(|waiting| serde_json::json!(waiting).to_string()),
         is_trusted,
     ))?;
-    Ok(())
+    files::notes::add_held(connection, changed, review)
 }
 
 /// Makes an event that waits for jobs wait for the operator afterwards.

@@ -18,8 +18,8 @@ use crate::GATEWAY;
 /// and the name of a peer, format 19 the id of that hidden event, format 20 an invite with a name,
 /// format 21 an event that waits for the job of a removed plugin, format 22 a file in `den`, format 23 the
 /// limit of a relay, format 24 a downtime, format 25 an unconfirmed owner, format 26 a relay's latest posts and a
-/// lifted ban, and format 27 an event of a stream that a job has refused.
-const FORMATS: RangeInclusive<u8> = 12..=27;
+/// lifted ban, format 27 an event of a stream that a job has refused, and format 28 a second claim to the file.
+const FORMATS: RangeInclusive<u8> = 12..=28;
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const FILE: &str = "/8f259a8c625819118e90e9ed098cf46359c2d7289bf28d19788e9f9939f61ea3";
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";

@@ -1,47 +1,23 @@
 //! Serves a file to a client that may read one of its topics.
 
-use std::{
-    io::{self, SeekFrom},
-    ops::Range,
-};
+use std::{io::SeekFrom, ops::Range};
 
 use futures_util::TryStreamExt;
 use http_body_util::{BodyExt, StreamBody};
-use hyper::{HeaderMap, Response, StatusCode, body::Frame};
-use nostr_gateway_pipeline::files::{FileClient, FileHash, FileSource, TopicFile};
+use hyper::{Response, StatusCode, body::Frame, http::request::Parts};
+use nostr_gateway_pipeline::files::{FileClient, FileHash, TopicFile};
+use nostr_gateway_protocol::hex;
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt},
 };
 use tokio_util::io::ReaderStream;
 
-use super::{Answer, Refusal, header, text, token::Token, with};
+use super::{Answer, Refusal, file_type::FileType, header, text, token::Token, with};
 use crate::{Files, disk::CHUNK_BYTES};
 
-/// The types that cannot contain scripts: the offset and bytes of each signature, the type and its extension.
-const MEDIA: [(usize, &[u8], &str, &str); 10] = [
-    (0, b"\x89PNG", "image/png", "png"),
-    (0, b"\xff\xd8\xff", "image/jpeg", "jpg"),
-    (0, b"GIF8", "image/gif", "gif"),
-    (8, b"WEBP", "image/webp", "webp"),
-    (4, b"ftypavif", "image/avif", "avif"),
-    (4, b"ftyphei", "image/heic", "heic"),
-    (4, b"ftyp", "video/mp4", "mp4"),
-    (0, b"\x1a\x45\xdf\xa3", "video/webm", "webm"),
-    (0, b"OggS", "audio/ogg", "ogg"),
-    (0, b"ID3", "audio/mpeg", "mp3"),
-];
-const OTHER: &str = "application/octet-stream";
-
-/// A file's type and extension by its first bytes, whatever its uploader or its URL says.
-pub(super) async fn media_type(file: &mut File) -> io::Result<(&'static str, &'static str)> {
-    let mut start = Vec::new();
-    file.take(12).read_to_end(&mut start).await?;
-    let known = MEDIA
-        .iter()
-        .find(|(at, bytes, ..)| start.get(*at..).is_some_and(|rest| rest.starts_with(bytes)));
-    Ok(known.map_or((OTHER, "bin"), |(.., name, extension)| (name, extension)))
-}
+/// A browser's player loads the file again, and has the right to do so only in the gateway's origin. Scripts stay off.
+const PLAYER_POLICY: &str = "sandbox allow-same-origin; default-src 'none'; media-src 'self'";
 
 /// Parses a `Range` header (RFC 9110). `None` means the whole file; an empty range cannot be satisfied.
 fn range(header: &str, size: u64) -> Option<Range<u64>> {
@@ -54,16 +30,22 @@ fn range(header: &str, size: u64) -> Option<Range<u64>> {
     }
 }
 
+fn requested_range(request: &Parts, size: u64) -> Option<Range<u64>> {
+    range(header(&request.headers, "range")?, size)
+}
+
 impl Files {
     pub(super) async fn download(
         &self,
         hash: FileHash,
-        headers: &HeaderMap,
+        request: &Parts,
         client: &FileClient,
     ) -> Result<Answer, Refusal> {
-        let mut file = self.readable(hash, headers, client).await?.ok_or_else(Refusal::unknown)?;
-        let (size, (media_type, _)) = (file.metadata().await?.len(), media_type(&mut file).await?);
-        let part = header(headers, "range").and_then(|header| range(header, size));
+        let mut file = self.readable(hash, request, client).await?.ok_or_else(Refusal::unknown)?;
+        let size = file.metadata().await?.len();
+        let claimed = mime_guess::from_path(request.uri.path()).first_raw();
+        let file_type = FileType::read(&mut file, claimed).await?;
+        let part = requested_range(request, size);
         if part.as_ref().is_some_and(Range::is_empty) {
             return Ok(with(
                 text(StatusCode::RANGE_NOT_SATISFIABLE, String::new()),
@@ -80,46 +62,63 @@ impl Files {
             *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
             answer = with(answer, "content-range", &format!("bytes {start}-{}/{size}", end - 1));
         }
-        answer = with(
-            answer,
-            "content-disposition",
-            if media_type == OTHER { "attachment" } else { "inline" },
-        );
+        if file_type.is_playable() {
+            answer = with(answer, "content-security-policy", PLAYER_POLICY);
+        }
+        // The name gives a saved file the safe ending, whatever the link has.
+        let disposition = if file_type.is_media() { "inline" } else { "attachment" };
+        let name = format!("{}.{}", hex::encode(&hash), file_type.ending);
+        answer =
+            with(answer, "content-disposition", &format!("{disposition}; filename=\"{name}\""));
         answer = with(answer, "content-length", &(end - start).to_string());
-        Ok(with(with(answer, "content-type", media_type), "accept-ranges", "bytes"))
+        Ok(with(with(answer, "content-type", file_type.media_type), "accept-ranges", "bytes"))
     }
 
     /// Opens a file for a client, after fetching it if necessary.
     async fn readable(
         &self,
         hash: FileHash,
-        headers: &HeaderMap,
+        request: &Parts,
         client: &FileClient,
     ) -> Result<Option<File>, Refusal> {
-        let key = Token::read(headers, "get", client).and_then(|token| token.key_for(&hash)).ok();
+        let token = Token::read(&request.headers, "get", client);
+        let key = token.and_then(|token| token.key_for(&hash)).ok();
         let rights = (client.rights)(key);
         if rights.topics.is_empty() && !rights.may_upload && !rights.is_trusted {
             return Ok(None);
         }
-        let mut topics = self.topics_of(hash, true).await?;
+        let mut topics = self.services.store.topics_of(hash, true).await?;
         let is_in_topic = topics.iter().any(|(_, has_entered)| *has_entered);
-        let mut uploads = self.services.store.uploads(Some(hash)).await?;
-        uploads.retain(|upload| {
-            (is_in_topic || !upload.is_named) && (rights.is_trusted || Some(upload.uploader) == key)
-        });
         topics.retain(|(topic, _)| rights.topics.contains(topic));
-        if (!uploads.is_empty() || topics.iter().any(|(_, has_entered)| *has_entered))
-            && let Some(file) = self.disk.open(&hash).await
-        {
+        let mut may_read = topics.iter().any(|(_, has_entered)| *has_entered);
+        if !may_read {
+            may_read = self.facts(hash).await?.uploads.iter().any(|upload| {
+                (is_in_topic || upload.claims > 0)
+                    && (rights.is_trusted || Some(upload.uploader) == key)
+            });
+        }
+        if may_read && let Some(file) = self.open_for(&hash, request).await {
             return Ok(Some(file));
         }
         for (topic, _) in topics {
-            let file = TopicFile { topic, hash };
-            if self.fetch(&file, true).await {
-                return Ok(self.open(&file).await);
+            let wanted = TopicFile { topic, hash };
+            self.fetch_now(&wanted).await;
+            if self.has_entered(&wanted).await
+                && let Some(file) = self.open_for(&hash, request).await
+            {
+                return Ok(Some(file));
             }
         }
         Ok(None)
+    }
+
+    /// Verifies a file unless a range skips its beginning. So a player's many requests read it whole only once.
+    async fn open_for(&self, hash: &FileHash, request: &Parts) -> Option<File> {
+        let file = self.open_unverified(hash).await?;
+        match requested_range(request, file.metadata().await.ok()?.len()) {
+            Some(part) if part.start > 0 && !part.is_empty() => Some(file),
+            _ => self.open_verified(hash).await,
+        }
     }
 }
 

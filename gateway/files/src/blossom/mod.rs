@@ -1,10 +1,12 @@
-//! The HTTP interface for clients: Blossom (BUD-01, 02 and 06).
+//! The HTTP interface for clients: Blossom (BUD-01, 02, 04 and 06).
 
 mod download;
+mod file_type;
+mod in_flight;
 mod token;
 mod upload;
 
-use std::{io, time::Duration};
+use std::io;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
@@ -13,11 +15,13 @@ use hyper::{
 };
 use nostr_gateway_pipeline::files::{FileClient, hash_in};
 
+pub(crate) use in_flight::Uploads;
+
 use crate::{FileError, Files};
 
 type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const USAGE: &str = "use PUT /upload or GET /HASH";
 /// Of every answer. Files are served in the origin of the gateway's page, so nothing in them may run.
 const HEADERS: [(&str, &str); 7] = [
     ("content-security-policy", "sandbox; default-src 'none'"),
@@ -44,9 +48,6 @@ impl<E: Into<FileError>> From<E> for Refusal {
         let status = match &error {
             FileError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             FileError::Quota | FileError::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
-            FileError::Disk(error) if error.kind() == io::ErrorKind::StorageFull => {
-                return FileError::DiskFull.into();
-            }
             FileError::WrongHash => StatusCode::CONFLICT,
             FileError::Transfer(_) => StatusCode::BAD_REQUEST,
             FileError::Disk(_) | FileError::Store(_) => {
@@ -62,32 +63,33 @@ impl<E: Into<FileError>> From<E> for Refusal {
 }
 
 impl Files {
-    /// Answers a request for `/upload` or `/HASH`.
+    /// Answers a request for `/upload`, `/mirror` or `/HASH`.
     pub async fn answer(&self, request: Request<Incoming>, client: FileClient) -> Answer {
         let (head, mut body) = request.into_parts();
-        let result = match (&head.method, hash_in(head.uri.path().trim_start_matches('/'))) {
-            (&Method::OPTIONS, _) => Ok(text(StatusCode::NO_CONTENT, String::new())),
-            (&Method::GET | &Method::HEAD, Some(hash)) => {
-                self.download(hash, &head.headers, &client).await
+        let headers = &head.headers;
+        let name = head.uri.path().trim_start_matches('/');
+        let result = match (&head.method, name, hash_in(name)) {
+            (&Method::OPTIONS, ..) => Ok(text(StatusCode::NO_CONTENT, String::new())),
+            (&Method::GET | &Method::HEAD, _, Some(hash)) => {
+                self.download(hash, &head, &client).await
             }
-            (&Method::DELETE, Some(hash)) => self.withdraw(hash, &head.headers, &client).await,
-            (&Method::HEAD, None) => self.upload(None, &head.headers, &client).await,
-            (&Method::PUT, None) => self.upload(Some(&mut body), &head.headers, &client).await,
-            _ => Err(Refusal(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "use PUT /upload or GET /HASH".to_owned(),
-            )),
+            (&Method::DELETE, _, Some(hash)) => self.withdraw(hash, headers, &client).await,
+            (&Method::HEAD, "upload", _) => self.check_upload(headers, &client).await,
+            (&Method::PUT, "upload", _) => self.upload(&mut body, headers, &client).await,
+            (&Method::PUT, "mirror", _) => self.mirror(&mut body, headers, &client).await,
+            (_, "upload" | "mirror", _) | (.., Some(_)) => {
+                Err(Refusal(StatusCode::METHOD_NOT_ALLOWED, USAGE.to_owned()))
+            }
+            _ => Err(Refusal(StatusCode::NOT_FOUND, USAGE.to_owned())),
         };
-        // Many clients read no refusal before they have sent their whole file.
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, async {
-            while let Some(Ok(_)) = body.frame().await {}
-        })
-        .await;
+        if let Err(Refusal(status, _)) = &result {
+            self.uploads.drain(body, *status);
+        }
         let mut answer = result.unwrap_or_else(|Refusal(status, why)| {
             with(text(status, why.clone()), "x-reason", &why)
         });
         for (name, value) in HEADERS {
-            answer = with(answer, name, value);
+            answer.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
         }
         answer
     }

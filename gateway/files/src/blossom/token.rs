@@ -59,6 +59,14 @@ impl Token {
         Ok(Self { key: event.pubkey, hashes: (!is_for_all).then_some(hashes) })
     }
 
+    /// The file, if the token is for exactly one.
+    pub(super) fn only_hash(&self) -> Option<FileHash> {
+        match self.hashes.as_deref() {
+            Some([hash]) => Some(*hash),
+            _ => None,
+        }
+    }
+
     /// Returns the key, if the token is for this file.
     pub(super) fn key_for(&self, hash: &FileHash) -> Result<PublicKey, Refusal> {
         let covers = self.hashes.as_ref().is_none_or(|hashes| hashes.contains(hash));

@@ -2,6 +2,8 @@
 //!
 //! They have their own ALPN, so events never queue behind them, and older versions count no violation.
 
+mod holdings;
+
 use std::{
     collections::HashMap,
     io::{self, ErrorKind, SeekFrom},
@@ -21,7 +23,7 @@ use iroh::{
 };
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FilePeers, FileResponse, FileSource, TopicFile},
+    files::{FileHash, FilePeers, FileResponse, FileSource, Holding, TopicFile},
 };
 use nostr_gateway_protocol::{TopicName, private::MemberId};
 use parking_lot::Mutex;
@@ -180,10 +182,16 @@ impl FileTransfers {
         let (peer, mut hash) = (connection.remote_id(), [0_u8; 32]);
         timeout(STEP_TIMEOUT, receive.read_exact(&mut hash)).await?.map_err(io::Error::other)?;
         let offset = timeout(STEP_TIMEOUT, receive.read_u64()).await??;
+        if hash == holdings::QUERY {
+            // A failure only ends the stream, because a reset is the answer of an older version.
+            if let Err(error) = self.answer_query(&topic, peer, offset, send, receive).await {
+                tracing::debug!(%error, peer = %peer.fmt_short(), "holdings not sent");
+            }
+            return send.finish().map_err(io::Error::other);
+        }
         let _permits = self.sending.acquire(peer).await?;
-        let source = self.source.get().and_then(Weak::upgrade).ok_or(ErrorKind::NotFound)?;
         let wanted = TopicFile { topic: topic.name().clone(), hash };
-        let mut file = source.open(&wanted).await.ok_or(ErrorKind::NotFound)?;
+        let mut file = self.source()?.open(&wanted, offset).await.ok_or(ErrorKind::NotFound)?;
         let size = file.metadata().await?.len();
         let mut remaining = size - file.seek(SeekFrom::Start(offset.min(size))).await?;
         let mut chunk = Bytes::copy_from_slice(&size.to_be_bytes());
@@ -222,28 +230,54 @@ impl FileTransfers {
         }
     }
 
+    fn source(&self) -> io::Result<Arc<dyn FileSource>> {
+        Ok(self.source.get().and_then(Weak::upgrade).ok_or(ErrorKind::NotFound)?)
+    }
+
+    /// Fails unless this gateway may send requests to the peer in this topic.
+    fn member(
+        &self,
+        peer: PeerId,
+        topic: &TopicName,
+    ) -> io::Result<(EndpointId, Arc<PrivateTopic>)> {
+        let peer = EndpointId::from_bytes(&peer.0).map_err(io::Error::other)?;
+        let topic = self.topics.get(topic).ok_or(ErrorKind::NotFound)?;
+        self.check(&topic, peer, PrivateTopic::may_request)?;
+        Ok((peer, topic))
+    }
+
+    /// Opens a stream with the topic's handshake, and sends the head of a request.
+    async fn begin(
+        &self,
+        connection: &Connection,
+        topic: &Arc<PrivateTopic>,
+        hash: &FileHash,
+        number: u64,
+    ) -> io::Result<(SendStream, RecvStream)> {
+        let peer = connection.remote_id();
+        let Ok(streams) = timeout(STEP_TIMEOUT, private::initiate(topic, connection)).await else {
+            // The member may have restarted, so the next request dials again.
+            self.outbound.lock().remove(&peer);
+            return Err(ErrorKind::TimedOut.into());
+        };
+        let (mut send, receive) = streams.map_err(io::Error::other)?;
+        // The handshake may have brought a new roster.
+        self.check(topic, peer, PrivateTopic::may_request)?;
+        let request = [hash.as_slice(), number.to_be_bytes().as_slice()].concat();
+        timeout(STEP_TIMEOUT, send.write_all(&request)).await?.map_err(io::Error::other)?;
+        Ok((send, receive))
+    }
+
     async fn request(
         self: Arc<Self>,
         peer: PeerId,
         file: &TopicFile,
         offset: u64,
     ) -> io::Result<FileResponse> {
-        let peer = EndpointId::from_bytes(&peer.0).map_err(io::Error::other)?;
-        let topic = self.topics.get(&file.topic).ok_or(ErrorKind::NotFound)?;
-        self.check(&topic, peer, PrivateTopic::may_request)?;
+        let (peer, topic) = self.member(peer, &file.topic)?;
         let connection = self.connect(peer).await?;
         let permits = self.receiving.acquire(peer).await?;
-        let Ok(streams) = timeout(STEP_TIMEOUT, private::initiate(&topic, &connection)).await
-        else {
-            // The member may have restarted, so the next request dials again.
-            self.outbound.lock().remove(&peer);
-            return Err(ErrorKind::TimedOut.into());
-        };
-        let (mut send, mut receive) = streams.map_err(io::Error::other)?;
-        // The handshake may have brought a new roster.
-        self.check(&topic, peer, PrivateTopic::may_request)?;
-        let request = [file.hash.as_slice(), offset.to_be_bytes().as_slice()].concat();
-        timeout(STEP_TIMEOUT, send.write_all(&request)).await?.map_err(io::Error::other)?;
+        let (_send, mut receive) = self.begin(&connection, &topic, &file.hash, offset).await?;
         let size = timeout(STEP_TIMEOUT, receive.read_u64()).await??;
         let state = (receive, size.saturating_sub(offset), (connection, permits));
         let chunks = stream::try_unfold(state, move |(mut receive, mut remaining, guards)| {
@@ -284,6 +318,19 @@ impl FilePeers for Gossip {
         members.retain(|neighbor| others.remove(&MemberId(neighbor.0)));
         members.extend(others.iter().filter(|_| all).map(|member| PeerId(member.0)));
         members
+    }
+
+    fn is_reconciling(&self, topic: &TopicName) -> bool {
+        self.membership.is_reconciling(topic)
+    }
+
+    fn holdings<'a>(
+        &'a self,
+        peer: PeerId,
+        topic: &'a TopicName,
+        hashes: &'a [FileHash],
+    ) -> BoxFuture<'a, io::Result<Vec<Option<Holding>>>> {
+        Box::pin(self.files.holdings(peer, topic, hashes))
     }
 
     fn request<'a>(

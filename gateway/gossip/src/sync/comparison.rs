@@ -43,6 +43,8 @@ pub struct Comparison {
     pub missing_there: HashSet<EventId>,
     /// Not in the time that the side without them fetches.
     pub outside_window: HashSet<EventId>,
+    /// How many of this gateway's events the neighbor lacks that has most of them. `None` if that is unknown.
+    pub fewest_lacked: Option<usize>,
     /// There may be more.
     pub is_cut: bool,
     /// Neighbors that were compared, and those that do not support it or have failed.
@@ -75,6 +77,8 @@ impl SyncContext {
                     all.unsent.extend(one.unsent);
                     all.missing_there.extend(one.missing_there);
                     all.outside_window.extend(one.outside_window);
+                    all.fewest_lacked =
+                        all.fewest_lacked.into_iter().chain(one.fewest_lacked).min();
                     all.is_cut |= one.is_cut;
                     all.compared += 1;
                 }
@@ -108,11 +112,13 @@ impl SyncContext {
             return Err(SyncError::NotNow);
         };
         let (local, mut found) = (self.fetched_spans(topic_sync), Comparison::default());
+        let mut lacked = 0;
         for ((part, local), remote) in TopicPart::ALL.into_iter().zip(local).zip(remote) {
             for mut period in periods(local, remote) {
                 let (start, mut counted) = (period.from, 0);
                 loop {
                     let (from, difference) = session.compare(part, period).await?;
+                    lacked += difference.have.len();
                     for (ids, window, missing) in [
                         (difference.need, local, &mut found.missing_here),
                         (difference.have, remote, &mut found.missing_there),
@@ -130,6 +136,9 @@ impl SyncContext {
             }
         }
         let _ = session.send.finish();
+        if lacked > 0 || !found.is_cut {
+            found.fewest_lacked = Some(lacked);
+        }
         let missing = Vec::from_iter(found.missing_here.iter().copied());
         found.unsent = topic_sync.gone_at(peer, &missing).into_iter().map(|(_, id)| id).collect();
         Ok(found)

@@ -18,6 +18,10 @@ pub struct SessionLocks {
 }
 
 impl SessionLocks {
+    pub fn has_any(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Locks a session that we initiate, unless one with this peer is running.
     pub fn try_initiate(&mut self, peer: EndpointId) -> bool {
         if self.open.contains_key(&peer) {

@@ -176,6 +176,10 @@ impl TopicSyncState {
         self.state.name()
     }
 
+    pub fn is_reconciling(&self) -> bool {
+        self.kept().turns.has_any()
+    }
+
     /// Locks a session that we initiate, unless one with this peer is running.
     pub fn lead(&self, peer: EndpointId) -> Option<SessionGuard<'_>> {
         let takes = self.kept().turns.try_initiate(peer);

@@ -372,6 +372,10 @@ impl Membership {
         self.launcher.sync_context.compare(name).await
     }
 
+    pub(crate) fn is_reconciling(&self, name: &TopicName) -> bool {
+        self.launcher.sync_context.topic(name).is_some_and(|topic| topic.is_reconciling())
+    }
+
     /// Leaves a topic if `holds` is still true. The caller holds the lock for changes.
     async fn leave_now(
         &self,

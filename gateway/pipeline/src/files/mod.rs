@@ -1,18 +1,24 @@
 //! Which files an event names, and the traits in which the crate `files` meets the store, gossip and the relay.
 
+mod facts;
+
 use std::{collections::BTreeSet, io, pin::Pin};
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_protocol::{Event, EventId, OwnUrls, PublicKey, TopicName, hex};
+use nostr_gateway_protocol::{Event, OwnUrls, PublicKey, TopicName, hex};
 use tokio::io::AsyncRead;
 use url::{Host, Url};
 
-use crate::{PeerId, Seq, StoreError};
+pub use facts::{FileChange, FileFacts, FileNote, FileStore, NoteState, NoteTime, Stored, Upload};
+
+use crate::PeerId;
 
 /// In the data directory. Each file has its hash as its name.
 pub const FOLDER: &str = "files";
 /// Further hashes in a note are ignored.
 const MAX_PER_NOTE: usize = 32;
+/// Files in one call of [`FilePeers::holdings`].
+pub const MAX_HOLDINGS: usize = 500;
 
 /// The SHA-256 of a file.
 pub type FileHash = [u8; 32];
@@ -56,6 +62,11 @@ pub fn named_by(event: &Event) -> BTreeSet<FileHash> {
     named
 }
 
+/// Whether an event links this file with `https`. Such a file may be on a public server, and at no member.
+pub fn has_web_link(event: &Event, hash: &FileHash) -> bool {
+    texts(event).flat_map(links).any(|(url, linked)| linked == *hash && url.starts_with("https:"))
+}
+
 /// Whether an event links a file at an address that works only on this machine.
 pub(crate) fn links_loopback(event: &Event) -> bool {
     texts(event).flat_map(links).filter_map(|(url, _)| Url::parse(url).ok()).any(|url| {
@@ -68,58 +79,20 @@ pub(crate) fn links_loopback(event: &Event) -> bool {
 }
 
 /// A file in a private topic.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicFile {
     pub topic: TopicName,
     pub hash: FileHash,
 }
 
-#[derive(Debug, Clone)]
-pub struct Upload {
-    pub hash: FileHash,
-    pub uploader: PublicKey,
-    pub is_guest: bool,
-    /// A note of its uploader has named it.
-    pub is_named: bool,
-}
-
-pub enum FileChange {
-    /// The notes of the log up to this position, with their authors.
-    Notes(Vec<(TopicFile, EventId, PublicKey)>, Seq),
-    Uploaded(Upload),
-    Withdrawn(FileHash, PublicKey),
-    Delivered(TopicFile),
-    /// Ends the rights to these results of [`FileStore::outdated`] that have lost their reason.
-    Ended(Vec<FileHash>),
-}
-
-pub type Stored<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
-
-pub trait FileStore: Send + Sync + 'static {
-    /// The last position of [`FileChange::Notes`].
-    fn position(&self) -> Stored<'_, Seq>;
-
-    /// Commits a change. A file enters each topic in which a note of its uploader names it.
-    fn change_files(&self, change: FileChange) -> Stored<'_, ()>;
-
-    /// The topics in which a stored note names a hash, each with whether the file has entered it. For clients,
-    /// hidden notes do not count.
-    fn topics_of(&self, hash: FileHash, for_client: bool) -> Stored<'_, Vec<(TopicName, bool)>>;
-
-    /// Of one file, or of all.
-    fn uploads(&self, hash: Option<FileHash>) -> Stored<'_, Vec<Upload>>;
-
-    /// The newest files that notes name, and that have not entered their topic.
-    fn wanted(&self) -> Stored<'_, Vec<TopicFile>>;
-
-    /// Hashes with a removed note, or an expired upload.
-    fn outdated(&self) -> Stored<'_, Vec<FileHash>>;
-
-    /// The files that are uploads, or in a topic.
-    fn kept(&self) -> Stored<'_, Vec<FileHash>>;
-
-    /// The bytes that may be written before the disk is nearly full.
-    fn room(&self) -> u64;
+/// A member's copy of a file in one topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Holding {
+    pub size: u64,
+    /// This member never evicts it.
+    pub is_kept: bool,
+    /// A member that never evicts it, as far as this one knows.
+    pub keeper: Option<PeerId>,
 }
 
 /// A file's whole size, and its bytes from the requested offset on.
@@ -129,6 +102,17 @@ pub type FileResponse = (u64, Pin<Box<dyn AsyncRead + Send>>);
 pub trait FilePeers: Send + Sync + 'static {
     /// The neighbors in a private topic, and with `all` then its other members. Never an excluded one.
     fn members(&self, topic: &TopicName, all: bool) -> Vec<PeerId>;
+
+    /// Whether a reconciliation is in flight, which may bring further notes.
+    fn is_reconciling(&self, topic: &TopicName) -> bool;
+
+    /// A member's copies, in the order of `hashes`. Fails within seconds if it is unreachable or too old.
+    fn holdings<'a>(
+        &'a self,
+        peer: PeerId,
+        topic: &'a TopicName,
+        hashes: &'a [FileHash],
+    ) -> BoxFuture<'a, io::Result<Vec<Option<Holding>>>>;
 
     /// Fails within seconds if the member is unreachable or too old, or lacks the file.
     fn request<'a>(
@@ -144,8 +128,19 @@ pub trait FilePeers: Send + Sync + 'static {
 
 /// What gossip sends to members.
 pub trait FileSource: Send + Sync + 'static {
-    /// `None` unless the file has entered the topic, and is on the disk.
-    fn open<'a>(&'a self, file: &'a TopicFile) -> BoxFuture<'a, Option<tokio::fs::File>>;
+    /// `None` unless the file has entered the topic, and is on the disk. `offset` is where the member will read.
+    fn open<'a>(
+        &'a self,
+        file: &'a TopicFile,
+        offset: u64,
+    ) -> BoxFuture<'a, Option<tokio::fs::File>>;
+
+    /// This gateway's copies, in the order of `hashes`.
+    fn holdings<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        hashes: Vec<FileHash>,
+    ) -> Stored<'a, Vec<Option<Holding>>>;
 }
 
 /// The client of an HTTP request about files, as the relay sees it.

@@ -82,6 +82,12 @@ codes! {
     AnswersWaiting = "answers_waiting", Serious;
     /// Answers are not shared until the events arrive that they answer, which may be private.
     TargetMissing = "target_missing", Warning;
+    /// The files of this gateway's users need more than `files.uploads_bytes`.
+    FilesOverQuota = "files_over_quota", Serious;
+    /// Files of this gateway's users are damaged or gone, or cannot be fetched.
+    FilesMissing = "files_missing", Warning;
+    /// Space is short for files that no present member is known to keep.
+    FilesOrphaned = "files_orphaned", Warning;
     /// The outbox is on, but there is no owner.
     OutboxWithoutOwner = "outbox_without_owner", Serious;
     /// An owner has no usable write relay.
@@ -148,6 +154,7 @@ impl ProblemCode {
             | Self::JobFailing => 20,
             Self::StreamRefused
             | Self::StreamStopped
+            | Self::FilesMissing
             | Self::AnswersWaiting
             | Self::TargetMissing => 10,
             _ => 0,

@@ -16,7 +16,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::PublicKey;
 use url::Url;
 
-use super::{Answer, is_trusted, page_trust, refusal};
+use super::{Answer, is_trusted, page_trust, refusal, with_cors};
 use crate::{
     Action, Relay,
     forwarded::{Accepted, Client, ListenerKind},
@@ -30,12 +30,12 @@ pub(crate) fn streamed(answer: Answer) -> Streamed {
     answer.map(|body| body.map_err(io::Error::other).boxed_unsync())
 }
 
+/// Also true for the paths of Blossom that are not offered, so that a browser's preflight passes, and it sees the 404.
 pub(crate) fn is_about_files(request: &Request<Incoming>) -> bool {
-    request
-        .uri()
-        .path()
-        .strip_prefix('/')
-        .is_some_and(|name| name == "upload" || hash_in(name).is_some())
+    let Some(name) = request.uri().path().strip_prefix('/') else { return false };
+    matches!(name, "upload" | "mirror" | "media" | "report")
+        || name.starts_with("list/")
+        || hash_in(name).is_some()
 }
 
 pub(crate) async fn answer(
@@ -45,7 +45,7 @@ pub(crate) async fn answer(
 ) -> Streamed {
     let client = Client::of(accepted, request.headers(), &relay.config);
     if let Some(refusal) = refusal(&client, accepted, &request, &relay) {
-        return streamed(refusal);
+        return streamed(with_cors(refusal));
     }
     if let Some(origin) = implied_origin(request.headers()) {
         request.headers_mut().entry(ORIGIN).or_insert(origin);

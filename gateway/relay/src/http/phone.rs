@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Accepted, Answer, accepts_nostr_json, bad_upgrade, blocked, document, greeting, is_old_upgrade,
     is_upgrade, old_http, spawn_session, status, switching_protocols, text, too_many, topic_in,
-    upgrade_key, with_cors,
+    unknown_path, upgrade_key, with_cors,
 };
 use crate::{
     Relay,
@@ -47,7 +47,7 @@ pub(crate) fn answer(
         "/" | "" => Some(Scope::All),
         path => topic_in(path).and_then(|name| TopicName::new(&name).ok()).map(Scope::Topic),
     };
-    let Some(scope) = scope else { return text(StatusCode::NOT_FOUND, "no relay at this path\n") };
+    let Some(scope) = scope else { return unknown_path() };
     if !is_upgrade(&request) {
         return if request.method() == Method::OPTIONS {
             with_cors(status(StatusCode::NO_CONTENT))

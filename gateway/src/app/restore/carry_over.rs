@@ -116,7 +116,7 @@ impl Merge<'_> {
         } else {
             store.add_access_version().await?;
         }
-        self.keep_uploads().await?;
+        self.keep_files(&same).await?;
         self.keep_requests(&same).await?;
         self.keep_waiting_events(&same).await?;
         self.copy_rows(is_later_state).await?;

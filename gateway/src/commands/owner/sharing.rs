@@ -80,14 +80,17 @@ fn destinations(event: &EventLocation) -> Vec<String> {
 }
 
 fn reach(
-    TopicReach { name, private, neighbors, received, unknown, paused }: &TopicReach,
+    TopicReach { name, private, neighbors, received, unknown, files_lacking, paused }: &TopicReach,
 ) -> String {
-    let state = match (paused, neighbors, unknown) {
+    let mut state = match (paused, neighbors, unknown) {
         (Some(why), _, _) if *received == 0 => why.clone(),
         (_, 0, _) => "no neighbors now; they get it when they connect".to_owned(),
         (_, _, 0) => format!("{received} of {neighbors} neighbors have it"),
         _ => format!("{received} of {neighbors} neighbors have it, {unknown} did not answer"),
     };
+    if *files_lacking > 0 && *received > 0 {
+        state += &format!(", but none has {files_lacking} of its files");
+    }
     format!("{}topic {name}: {state}", if *private { "private " } else { "" })
 }
 

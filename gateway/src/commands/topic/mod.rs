@@ -1,10 +1,12 @@
 //! Commands that join, leave and show topics.
 
 mod differences;
+mod files;
 mod join;
 mod members;
 mod moderators;
 mod private;
+mod retire;
 mod sync;
 mod text;
 
@@ -21,6 +23,7 @@ pub use moderators::{TopicModerators, all_moderators};
 pub use private::{
     TopicAllow, TopicDisallow, TopicExportAdmin, TopicImportAdmin, TopicInvite, TopicRotate,
 };
+pub use retire::CanRetire;
 pub use sync::{Comparisons, TopicSync};
 pub(super) use text::table_of;
 
@@ -44,6 +47,7 @@ pub const ALL: &[Entry] = &[
     entry::<TopicShow>("`name`"),
     entry::<TopicPeers>("`name`"),
     entry::<TopicSync>("`name`"),
+    entry::<CanRetire>(""),
     entry::<TopicExportAdmin>("`name`"),
     entry::<TopicLink>("`name` [`moderators`: list of keys, `no_moderators`: true]"),
     entry::<TopicCreate>("`name` [`private`: true]"),

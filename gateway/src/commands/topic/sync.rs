@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     differences::{Differences, Why},
+    files::{ComparedFiles, SyncStep},
     name, status,
     text::left_out,
 };
@@ -64,9 +65,10 @@ pub struct Agreement {
 pub struct Compared {
     /// Unix seconds.
     at: u64,
-    /// The stored events were equal to those of each neighbor.
+    /// The stored events were equal to those of each neighbor, and no file was missing.
     in_sync: bool,
     differences: Differences,
+    files: ComparedFiles,
     /// Counting stopped at a limit.
     approximate: bool,
     /// Numbers of neighbors.
@@ -131,6 +133,7 @@ impl Compared {
             at: unix_now(),
             in_sync,
             differences,
+            files: ComparedFiles::default(),
             approximate,
             not_compared,
             outdated: false,
@@ -139,8 +142,11 @@ impl Compared {
     }
 
     fn differences_text(&self) -> Option<String> {
-        let text = self.differences.text("event differs", "events differ")?;
-        Some(if self.approximate { format!("at least {text}") } else { text })
+        let at_least = if self.approximate { "at least " } else { "" };
+        let events = self.differences.text("event differs", "events differ");
+        let mut texts = Vec::from_iter(events.map(|text| format!("{at_least}{text}")));
+        texts.extend(self.files.differences());
+        if texts.is_empty() { None } else { Some(texts.join("; ")) }
     }
 
     fn not_compared_text(&self) -> Option<String> {
@@ -152,8 +158,11 @@ impl Compared {
 impl Agreement {
     pub async fn of(gateway: &Context, topic: &TopicName) -> Result<Self, CommandError> {
         let comparison = gateway.running()?.comparisons.lock().get(topic).cloned();
-        let comparison = comparison
-            .map(|last| Compared { outdated: last.state != state(gateway, topic), ..last });
+        let files = &gateway.running()?.files;
+        let comparison = comparison.map(|last| {
+            let has_other_files = last.files.here.present != files.in_topic(topic).present;
+            Compared { outdated: last.state != state(gateway, topic) || has_other_files, ..last }
+        });
         let mut left_out = Differences::of(gateway.store.tally_discarded(topic).await?);
         left_out.0.retain(|one| one.why != Why::Obsolete);
         let last = comparison.as_ref().and_then(|last| {
@@ -227,11 +236,12 @@ impl Synchronized {
 
     pub fn has_failed(&self) -> bool {
         !self.problems().is_empty()
+            || self.agreement.comparison.as_ref().is_some_and(|last| last.files.has_failed())
     }
 }
 
 impl LongCommand for TopicSync {
-    type Step = SyncProgress;
+    type Step = SyncStep;
 }
 
 impl Command for TopicSync {
@@ -248,7 +258,7 @@ impl Command for TopicSync {
         let steps = gateway.begin(self);
         let result = loop {
             let result = progress.borrow_and_update().clone();
-            steps.send(result.clone()).await;
+            steps.send(SyncStep { events: result.clone(), files_left: None }).await;
             if progress.changed().await.is_err() {
                 break result;
             }
@@ -268,6 +278,10 @@ impl Command for TopicSync {
         {
             let _ = gossip.membership().sync(&name)?.wait_for(|again| again.finished).await;
             compared = Compared::run(gateway, &name, &result).await?;
+        }
+        if gateway.private.contains(&name) {
+            compared.files = ComparedFiles::run(gateway, &name, &result, &steps).await?;
+            compared.in_sync &= compared.files.differences().is_empty();
         }
         let comparisons = &gateway.running()?.comparisons;
         comparisons.lock().retain(|topic, _| gossip.topic(topic).is_some());
@@ -310,6 +324,7 @@ impl Command for TopicSync {
             agreement
                 .left_out_text()
                 .filter(|_| last.not_compared > 0 && last.differences.0.is_empty()),
+            last.files.elsewhere_text(),
             result.since.map(left_out),
             agreement.follows_text(),
             gossip_only,

@@ -1,40 +1,19 @@
-// The pictures of a draft: removes their metadata, previews them, and uploads them (Blossom, BUD-02).
+// The files of a draft: previews them, asks about those that may have location data, and uploads them (Blossom, BUD-02).
 import { Unreachable, base, sessionKey } from "./api.js";
 import { fill, h } from "./dom.js";
-import { blobUrl, requestFile } from "./files.js";
+import { blobUrl, endingOf, requestFile, safeEnding } from "./files.js";
 import { size } from "./format.js";
 import { signer } from "./relay.js";
-import { aside, button, messageOf, muted, row, stack } from "./widgets.js";
+import { aside, bdi, button, messageOf, muted, row, stack } from "./widgets.js";
 
-const MAX_PICTURES = 8;
-/** Phones refuse larger canvases. */
-const MAX_PIXELS = 16_000_000;
-const QUALITY = 0.9;
+const MAX_FILES = 8;
 
 /** @type {Map<string, Set<Attachment>>} By draft. */
 const drafts = new Map();
 
 /**
- * Encodes the upright pixels again, so that no metadata of any format remains.
- * @type {(file: File) => Promise<Attachment>}
- */
-async function withoutMetadata(file) {
-	const bitmap = await createImageBitmap(file).catch(() => {});
-	if (!bitmap) throw new Error(`This browser cannot read ${file.name} as a picture. Use JPEG, PNG or WebP.`);
-	const scale = Math.min(1, Math.sqrt(MAX_PIXELS / (bitmap.width * bitmap.height)));
-	const [width, height] = [bitmap.width, bitmap.height].map((side) => Math.ceil(side * scale));
-	const canvas = h("canvas", { width, height });
-	canvas.getContext("2d")?.drawImage(bitmap, 0, 0, width, height);
-	bitmap.close();
-	const type = /jpeg|hei[cf]/.test(file.type) ? "image/jpeg" : /webp|avif/.test(file.type) ? "image/webp" : "image/png";
-	const blob = await new Promise((resolve) => canvas.toBlob(resolve, type, QUALITY));
-	if (!blob) throw new Error(`The picture ${file.name} is too large for this browser.`);
-	return { blob, name: file.name, dim: `${width}x${height}` };
-}
-
-/**
  * Uses XMLHttpRequest, because `fetch` reports no progress.
- * @type {(blob: Blob, author: string, progress: (share: number) => void) => Promise<{url: string, sha256: string}>}
+ * @type {(blob: Blob, author: string, progress: (share: number) => void) => Promise<Uploaded>}
  */
 const upload = (blob, author, progress) =>
 	new Promise((resolve, reject) => {
@@ -43,7 +22,7 @@ const upload = (blob, author, progress) =>
 		request.setRequestHeader("X-Session-Key", sessionKey());
 		request.setRequestHeader("X-Uploader", author);
 		request.responseType = "json";
-		request.upload.onprogress = ({ loaded }) => progress(loaded / blob.size);
+		request.upload.onprogress = ({ loaded }) => progress(loaded / (blob.size || 1));
 		request.onerror = () => reject(new Error(`The upload of ${size(blob.size)} was interrupted.`));
 		request.onload = () =>
 			request.response?.sha256
@@ -55,49 +34,81 @@ const upload = (blob, author, progress) =>
 	});
 
 /**
+ * Browsers know the types of few text formats, so the gateway is asked whether the file's own ending is safe.
+ * @type {(uploaded: Uploaded, name: string) => Promise<string>}
+ */
+async function linkTo({ url, sha256 }, name) {
+	if (!url.endsWith(".bin")) return url;
+	return url.replace(/\.bin$/, safeEnding(await requestFile(sha256 + endingOf(name), "HEAD")));
+}
+
+/** @type {(file: Attachment & Uploaded) => string[][]} The name of a picture is left out: it often has the time. */
+const tagsOf = ({ url, sha256, type, blob, name, dim }) => [
+	["imeta", `url ${url}`, `m ${type}`, `x ${sha256}`, `size ${blob.size}`, dim ? `dim ${dim}` : `alt ${name}`],
+	["x", sha256],
+];
+
+/**
  * @param {Place} place
  * @param {string} draft
  */
 export function attachments(place, draft) {
-	const pictures = drafts.get(draft) ?? new Set();
-	drafts.set(draft, pictures);
-	const [previews, problem] = [stack(), h("p", { class: "bad", role: "alert" })];
+	const files = drafts.get(draft) ?? new Set();
+	drafts.set(draft, files);
+	const previews = stack();
+	const alert = h("div", { role: "alert" });
 	const progress = h("progress", { hidden: true, "aria-label": "Upload" });
-	const chooser = h("input", { type: "file", accept: "image/*", multiple: true, hidden: true });
+	const chooser = h("input", { type: "file", multiple: true, hidden: true });
 	chooser.onchange = () => (add([...(chooser.files ?? [])]), (chooser.value = ""));
 	let prepared = Promise.resolve();
+	let problem = "";
+
+	/** @type {(file: Attachment) => HTMLElement} */
+	const remove = (file) => button("Remove", () => (files.delete(file), render()), { about: file.name, style: "link" });
+
+	/** @type {(file: Attachment) => HTMLElement} */
+	const preview = (file) =>
+		h(
+			"figure",
+			{},
+			file.dim ? h("img", { alt: file.name, src: blobUrl(file.blob, file) }) : bdi(file.name),
+			aside(size(file.blob.size)),
+			remove(file),
+		);
+
+	/** @type {(file: Attachment) => HTMLElement} */
+	const question = (file) =>
+		row(
+			h("p", {}, file.warning, " Members may see where it was made."),
+			button("Attach anyway", () => (delete file.warning, render()), { about: file.name }),
+			remove(file),
+		);
 
 	function render() {
+		const ready = [...files].filter((file) => !file.warning);
 		fill(
 			previews,
-			pictures.size > 0 && [
-				row(
-					[...pictures].map((picture) =>
-						h(
-							"figure",
-							{},
-							h("img", { alt: picture.name, src: blobUrl(picture.blob, picture) }),
-							aside(size(picture.blob.size)),
-							button("Remove", () => (pictures.delete(picture), render()), { about: picture.name, style: "link" }),
-						),
-					),
-				),
-				muted("Location and camera data are removed."),
-			],
+			ready.length > 0 && row(ready.map(preview)),
+			ready.some((file) => file.dim) && muted("Location and camera data are removed from the pictures shown."),
+			ready.some((file) => !file.dim) && muted("Files without a preview are sent unchanged, with their names."),
 		);
+		fill(alert, problem && h("p", { class: "bad" }, problem), [...files].filter((file) => file.warning).map(question));
+		alert.hidden = !alert.textContent;
 	}
 
-	/** @param {File[]} files */
-	function add(files) {
-		fill(problem, !place.isPrivate && "Pictures can be attached only in private topics.");
-		for (const file of place.isPrivate ? files : [])
+	/** @param {File[]} chosen */
+	function add(chosen) {
+		problem = "";
+		for (const file of chosen)
 			prepared = prepared
 				.then(async () => {
-					if (pictures.size >= MAX_PICTURES) throw new Error(`A note can have ${MAX_PICTURES} pictures.`);
-					previews.append(muted("Preparing the picture…"));
-					pictures.add(await withoutMetadata(file));
+					if (!place.isPrivate) throw new Error("Files can be attached only in private topics.");
+					if (files.size >= MAX_FILES) throw new Error(`A note can have ${MAX_FILES} files.`);
+					previews.append(muted("Preparing the file…"));
+					const { prepare } = await import("./metadata.js");
+					files.add(await prepare(file));
 				})
-				.catch((error) => fill(problem, messageOf(error)))
+				.catch((error) => (problem = messageOf(error)))
 				.then(render);
 	}
 
@@ -106,45 +117,41 @@ export function attachments(place, draft) {
 	 * @type {(publish: (urls: string[], tags: string[][]) => Promise<NostrEvent>) => Promise<NostrEvent>}
 	 */
 	async function send(publish) {
-		fill(problem);
+		problem = "";
 		await prepared;
-		const chosen = [...pictures];
+		render();
+		const chosen = [...files];
 		if (chosen.length === 0) return publish([], []);
+		const undecided = chosen.find((file) => file.warning);
+		if (undecided) throw new Error(`Attach or remove ${undecided.name} first.`);
 		const author = await signer().getPublicKey();
-		/** @type {(Attachment & {url: string, sha256: string})[]} */
+		/** @type {(Attachment & Uploaded)[]} */
 		const sent = [];
 		Object.assign(progress, { hidden: false, value: 0, max: chosen.length });
 		previews.inert = true;
 		try {
-			for (const picture of chosen)
-				sent.push({
-					...picture,
-					...(await upload(picture.blob, author, (share) => (progress.value = sent.length + share))),
-				});
+			for (const file of chosen) {
+				const uploaded = await upload(file.blob, author, (share) => (progress.value = sent.length + share));
+				sent.push({ ...file, ...uploaded, url: await linkTo(uploaded, file.name) });
+			}
 			const event = await publish(
 				sent.map(({ url }) => url),
-				sent.flatMap(({ url, sha256, blob, dim }) => [
-					["imeta", `url ${url}`, `m ${blob.type}`, `x ${sha256}`, `size ${blob.size}`, `dim ${dim}`],
-					["x", sha256],
-				]),
+				sent.flatMap(tagsOf),
 			);
-			for (const picture of chosen) pictures.delete(picture);
+			for (const file of chosen) files.delete(file);
 			return event;
 		} catch (error) {
 			// The page's uploads do not expire. Without an answer, the note may still be stored.
-			for (const { sha256 } of error instanceof Unreachable ? [] : sent) {
-				await place.everywhere
-					?.query({ authors: [author], "#x": [sha256], limit: 1 })
-					.then(async ([earlier]) => earlier ?? requestFile(sha256, "DELETE", { "X-Uploader": author }))
-					.catch(() => {});
-			}
+			for (const { sha256 } of error instanceof Unreachable ? [] : sent)
+				await requestFile(sha256, "DELETE", { "X-Uploader": author }).catch(() => {});
 			throw error;
 		} finally {
-			[progress.hidden, previews.inert] = [true, false];
+			progress.hidden = true;
+			previews.inert = false;
 			render();
 		}
 	}
 	render();
-	const control = place.isPrivate && [chooser, button("Attach a picture", () => chooser.click())];
-	return { element: h("div", { class: "attached" }, previews, progress, problem), control, add, send };
+	const control = place.isPrivate && [chooser, button("Attach a picture or file", () => chooser.click())];
+	return { element: h("div", { class: "attached" }, previews, progress, alert), control, add, send };
 }

@@ -88,7 +88,7 @@ export function composer(place, posted, parent) {
 	const draft = JSON.stringify(["draft", place.topic, place.isPrivate, parent?.id]);
 	text.value = load(draft);
 	text.oninput = () => save(draft, text.value);
-	const pictures = attachments(place, draft);
+	const files = attachments(place, draft);
 	const kind = !parent || parent.kind === NOTE ? NOTE : parent.kind === CHAT ? CHAT : COMMENT;
 	const audience = !place.topic
 		? "Public, in your default topics. The outbox, if on, sends it to relays."
@@ -100,10 +100,10 @@ export function composer(place, posted, parent) {
 		!window.nostr && " To sign it, you need a browser extension (NIP-07), such as nos2x or Alby.",
 	);
 	const element = form(
-		[text, pictures.element, hint, pictures.control],
+		[text, files.element, hint, files.control],
 		parent ? "Send reply" : "Post",
 		async ({ content }) => {
-			const event = await pictures.send((urls, tags) => {
+			const event = await files.send((urls, tags) => {
 				if (!content && urls.length === 0) throw new Error("The note is empty.");
 				return publish(place, kind, [...tagsFor(content, parent), ...tags], [content, ...urls].join("\n").trim());
 			});
@@ -118,7 +118,7 @@ export function composer(place, posted, parent) {
 	function attach(event, data) {
 		if (!data?.files.length) return;
 		event.preventDefault();
-		pictures.add([...data.files]);
+		files.add([...data.files]);
 	}
 	// Office programs copy a picture of the text along with it.
 	element.onpaste = (event) => event.clipboardData?.types.includes("text/rtf") || attach(event, event.clipboardData);

@@ -248,7 +248,7 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 		: undefined;
 	const { filters, isMuted } = timeline ?? {};
 	/** @type {Conversation} */
-	const place = { relay, events, everywhere, topic: name, isPrivate, isOperator, owners, countReactions, isMuted };
+	const place = { relay, events, topic: name, isPrivate, isOperator, owners, countReactions, isMuted };
 
 	/** @type {(note: NostrEvent) => Promise<string | undefined>} */
 	async function standIn(note) {

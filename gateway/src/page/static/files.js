@@ -1,6 +1,7 @@
 // Shows the files of a private note. They come by hash from this gateway, whatever host their links name.
 import { base, sessionKey } from "./api.js";
 import { fill, h } from "./dom.js";
+import { cut, size } from "./format.js";
 import { aside, button, dialog } from "./widgets.js";
 
 /** As in the gateway. */
@@ -10,6 +11,9 @@ const MAX_IN_FLIGHT = 3;
 const RETRY_MS = [500, 2000, 8000];
 /** A blob URL has the page's origin, so it must never get a type that can run scripts, like SVG. */
 const PICTURE_TYPE = /^image\/(avif|gif|jpeg|png|webp)$/;
+const PLAYABLE_TYPE = /^(audio|video)\/[\w-]+$/;
+/** Larger recordings are loaded with a click. */
+const MAX_PRELOADED_BYTES = 10_000_000;
 
 /** @type {Set<Promise<unknown>>} */
 const inFlight = new Set();
@@ -56,57 +60,76 @@ export function filesOf(tags, links) {
 	return [...files.values()].slice(0, MAX_FILES);
 }
 
-/** @type {(hash: string) => Promise<Blob | "other" | undefined>} */
-async function fetchPicture(hash) {
-	const response = await requestFile(hash);
-	if (response.ok && PICTURE_TYPE.test(response.headers.get("Content-Type") ?? "")) return response.blob();
+/** @type {(name: string) => string} With its dot. */
+export const endingOf = (name) => /\.\w{1,6}$/.exec(name)?.[0] ?? "";
+
+/** @type {(response: Response) => string} The gateway's choice, because an author's might run when it is opened. */
+export const safeEnding = ({ headers }) => /(\.\w+)"$/.exec(headers.get("Content-Disposition") ?? "")?.[1] ?? ".bin";
+
+/** @type {(path: string) => Promise<FetchedFile | undefined>} */
+async function fetchFile(path) {
+	const response = await requestFile(path);
+	if (!response.ok) return;
+	const type = response.headers.get("Content-Type") ?? "";
+	const found = { type, ending: safeEnding(response), bytes: Number(response.headers.get("Content-Length")) };
+	if (PICTURE_TYPE.test(type) || (PLAYABLE_TYPE.test(type) && found.bytes <= MAX_PRELOADED_BYTES))
+		return { ...found, blob: await response.blob() };
 	await response.body?.cancel();
-	return response.ok ? "other" : undefined;
+	return found;
 }
 
 /** @type {(file: NamedFile, link: Child) => HTMLElement} The link is shown if no member delivers the file. */
-export function fileView({ hash, url = "", alt }, link) {
+export function fileView({ hash, url = "", alt = "" }, link) {
 	const element = h("div", { class: "file" }, aside("Loading the file…"));
-	const name = hash.slice(0, 8) + (/\.\w{1,5}$/.exec(url)?.[0] ?? "");
-	const offerDownload = () =>
-		fill(
-			element,
-			button(
-				`Save ${name}`,
-				async () => {
-					const response = await requestFile(hash);
-					if (!response.ok) throw new Error("The file is no longer here.");
-					h("a", {
-						download: name,
-						href: blobUrl(new Blob([await response.blob()], { type: "application/octet-stream" }), element),
-					}).click();
-				},
-				{ style: "link" },
-			),
-		);
+	const path = hash + endingOf(url);
 
-	/** @param {number[]} delays Before each retry. */
-	async function show([delay, ...later]) {
-		while (inFlight.size >= MAX_IN_FLIGHT) await Promise.race(inFlight);
-		if (!element.isConnected) return;
-		const request = fetchPicture(hash).catch(() => {});
-		inFlight.add(request);
-		const found = await request;
-		inFlight.delete(request);
-		if (found === "other") offerDownload();
-		else if (found) {
-			const attributes = {
-				class: "picture",
-				alt: alt || "Picture in the note",
-				src: blobUrl(found, element),
-				onerror: offerDownload,
-			};
+	/** @type {(type: string) => Promise<Blob>} */
+	async function load(type) {
+		const response = await requestFile(path);
+		if (!response.ok) throw new Error("The file is no longer here.");
+		return new Blob([await response.blob()], { type });
+	}
+
+	/** @type {(found: FetchedFile) => Child} */
+	function saveControl({ ending, bytes }) {
+		// The name stays recognizable if its own ending is unsafe or unknown.
+		const stem = alt.toLowerCase().endsWith(ending) ? alt.slice(0, -ending.length) : alt;
+		const name = (cut(stem.replace(/\p{C}/gu, ""), 60) || hash.slice(0, 8)) + ending;
+		const save = async () =>
+			h("a", { download: name, href: blobUrl(await load("application/octet-stream"), element) }).click();
+		return [button(`Save ${name}`, save, { style: "link" }), " ", aside(size(bytes))];
+	}
+
+	/** @type {(found: FetchedFile, autoplay?: boolean) => void} */
+	function present(found, autoplay) {
+		const { type, blob } = found;
+		const onerror = () => fill(element, saveControl(found));
+		if (!blob) {
+			const play = async () => present({ ...found, blob: await load(type) }, true);
+			fill(element, PLAYABLE_TYPE.test(type) && [button("Play", play), " "], saveControl(found));
+		} else if (PLAYABLE_TYPE.test(type)) {
+			const attributes = { controls: true, autoplay, preload: "metadata", src: blobUrl(blob, element), onerror };
+			fill(element, h(type.startsWith("video/") ? "video" : "audio", attributes), saveControl(found));
+		} else {
+			const attributes = { class: "picture", alt: alt || "Picture in the note", src: blobUrl(blob, element), onerror };
 			const enlarge = () => dialog("Picture", h("img", attributes)).classList.add("enlarged");
 			fill(
 				element,
 				h("button", { type: "button", class: "link", title: "Enlarge", onclick: enlarge }, h("img", attributes)),
 			);
-		} else if (delay) setTimeout(show, delay, later);
+		}
+	}
+
+	/** @param {number[]} delays Before each retry. */
+	async function show([delay, ...later]) {
+		while (inFlight.size >= MAX_IN_FLIGHT) await Promise.race(inFlight);
+		if (!element.isConnected) return;
+		const request = fetchFile(path).catch(() => {});
+		inFlight.add(request);
+		const found = await request;
+		inFlight.delete(request);
+		if (found) present(found);
+		else if (delay) setTimeout(show, delay, later);
 		else
 			fill(
 				element,

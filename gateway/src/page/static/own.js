@@ -8,9 +8,9 @@ import { signer } from "./relay.js";
 import { load, savedIds } from "./storage.js";
 import { button, confirm } from "./widgets.js";
 
-const CHECK_DELAYS_MS = [300, 1000, 3000, 10_000, 30_000];
+const CHECK_DELAYS_MS = [300, 1000, 3000, 10_000, 30_000, 60_000, 300_000];
 /** Saved, because only connected gateways can confirm. */
-const delivered = savedIds("delivered", 1000);
+const delivered = savedIds("confirmed", 1000);
 /** Each check asks all neighbors, so they run one at a time. */
 let queue = Promise.resolve();
 
@@ -39,12 +39,13 @@ function delivery({ topic, isPrivate }, id) {
 		if (!control.isConnected) return;
 		const found = await ownerCommand("where", { id }).catch(() => {});
 		const state = found?.topics.find(({ name }) => name === topic);
-		if (state?.received) {
+		if (state?.received && !state.files_lacking) {
 			delivered.add([id]);
 			showDelivered();
 		} else {
 			// The rest is for the terminal.
-			const cause = state?.paused?.split(/[;:]/)[0] ?? (state?.neighbors === 0 && `no ${peer} online`);
+			let cause = state?.paused?.split(/[;:]/)[0] ?? (state?.neighbors === 0 && `no ${peer} online`);
+			if (state?.received) cause = "no member has its files yet";
 			control.textContent = cause ? `Unconfirmed: ${cause}` : "Not confirmed yet";
 			if (state?.neighbors) schedule(delays);
 		}
@@ -58,7 +59,7 @@ function delivery({ topic, isPrivate }, id) {
 const askToDelete = (place, { id, kind, pubkey }) =>
 	confirm(
 		"Delete this note?",
-		`${place.isPrivate ? "The members' gateways delete it too, with its pictures." : "Other gateways are asked to delete it too."} Copies that people saved remain.`,
+		`${place.isPrivate ? "The members' gateways delete it too, with the files that no other note links." : "Other gateways are asked to delete it too."} Copies that people saved remain.`,
 		"Delete",
 		async () => {
 			if ((await signer().getPublicKey()) !== pubkey)

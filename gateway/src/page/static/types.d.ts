@@ -151,7 +151,22 @@ interface NamedFile {
 interface Attachment {
 	blob: Blob;
 	name: string;
-	dim: string;
+	/** Only of a picture whose metadata was removed. */
+	dim?: string;
+	/** Why the user must agree before it is sent. */
+	warning?: string;
+}
+interface Uploaded {
+	url: string;
+	sha256: string;
+	type: string;
+}
+interface FetchedFile {
+	type: string;
+	ending: string;
+	bytes: number;
+	/** Only if it is shown at once. */
+	blob?: Blob;
 }
 interface Brought {
 	url: string;
@@ -180,8 +195,7 @@ interface Place {
 	topic?: string;
 	isPrivate: boolean;
 	isOperator: boolean;
-	/** The connection to "/". Only a conversation has this and the following. */
-	everywhere?: import("./relay.js").Relay;
+	/** Only a conversation has this and the following. */
 	owners?: Promise<Owner[]>;
 	isMuted?: (event: NostrEvent) => boolean;
 	countReactions?: (id: string, element: HTMLElement) => HTMLElement;

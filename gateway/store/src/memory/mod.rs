@@ -23,7 +23,9 @@ use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{damage::Damage, discarded, notify::StopFlag, open, search::Search};
+use super::{
+    damage::Damage, discarded, files::ChangedFiles, notify::StopFlag, open, search::Search,
+};
 use bloom::{BloomFilter, Rebuild};
 use charge_alarm::ChargeAlarm;
 use event_cache::EventCache;
@@ -50,6 +52,7 @@ pub(super) struct MemoryIndex {
     pub authors: AuthorNumbers,
     pub events: EventCache,
     pub versions: Versions,
+    pub changed_files: ChangedFiles,
     /// The search index; not set when search is disabled.
     pub search: OnceLock<Search>,
     /// Events removed since the last rebuild started.

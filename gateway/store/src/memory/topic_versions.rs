@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
-use nostr_gateway_pipeline::{Seq, retry::Released};
+use nostr_gateway_pipeline::{Seq, files::FileHash, retry::Released};
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OptionalExtension};
@@ -25,6 +25,8 @@ pub(crate) struct ChangeTracker {
     /// The authors of removed events, unless an arriving event caused the removal.
     pub authors_of_removed: RefCell<Vec<PublicKey>>,
     pub totals: TotalChanges,
+    /// The files that have gained or lost a note.
+    pub files: RefCell<Vec<FileHash>>,
     /// See [`Released`].
     released_topics: RefCell<BTreeMap<i64, u64>>,
     pub released_authors: RefCell<HashSet<Option<u64>>>,
@@ -102,6 +104,7 @@ impl ChangeTracker {
         self.has_revoked.take();
         self.next_retry.take();
         self.totals.forget();
+        self.files.take();
         self.authors_removed.take();
         self.must_sync.take();
         self.has_withdrawn.take();

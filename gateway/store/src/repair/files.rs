@@ -9,12 +9,9 @@ use rusqlite::Connection;
 
 use crate::backup::topic_files;
 
-/// Returns the files that have lost neither their rows nor all their notes.
+/// Returns the files that have not lost the rows that keep them.
 pub(super) fn kept(database: &mut Connection) -> rusqlite::Result<HashSet<FileHash>> {
-    let sql = "SELECT hash FROM file_uploads UNION SELECT hash FROM file_topics \
-        EXCEPT SELECT hash FROM file_notes GROUP BY hash HAVING NOT max(id IN ( \
-            SELECT id FROM events WHERE row IN (SELECT event FROM memberships) \
-                AND id IN (SELECT id FROM file_notes)))";
+    let sql = "SELECT hash FROM file_uploads UNION SELECT hash FROM file_topics";
     database
         .prepare(sql)?
         .query_map([], |row| Ok(row.get::<_, FileHash>(0).ok()))?

@@ -48,7 +48,7 @@ pub struct Repaired {
     pub lost_private_topics: Vec<String>,
     /// The files of private topics that were verified, and stay.
     pub topic_files: u64,
-    /// Those that are in `before`, because they are damaged or have lost their rows or notes.
+    /// Those that are in `before`, because they are damaged or have lost their rows.
     pub moved_files: u64,
     /// The folder with the damaged database.
     pub before: PathBuf,

@@ -108,6 +108,16 @@ DROP TABLE repair_origins;
 DELETE FROM hidden WHERE event NOT IN (SELECT row FROM events);
 DELETE FROM unhidden WHERE event NOT IN (SELECT row FROM events);
 
+-- Files wait for their lost notes, which members may still have. An upload without a note gets its claim back.
+DELETE FROM file_notes WHERE length(hash) <> 32 OR length(author) <> 32;
+DELETE FROM file_uploads WHERE length(hash) <> 32 OR length(uploader) <> 32;
+DELETE FROM file_topics WHERE length(hash) <> 32;
+UPDATE file_notes SET is_stored = 0, lost_at = unixepoch() WHERE is_stored AND NOT EXISTS (
+    SELECT 1 FROM events WHERE substr(events.id, 1, 8) = substr(file_notes.id, 1, 8) AND events.id = file_notes.id
+        AND row NOT IN (SELECT row FROM repair_doubtful));
+UPDATE file_uploads SET claims = 1, is_named = 0, uploaded_at = unixepoch()
+    WHERE is_named AND hash NOT IN (SELECT hash FROM file_notes);
+
 UPDATE events SET account = NULL, cost = NULL
     WHERE account IS NOT NULL AND (cost IS NULL OR account NOT IN (SELECT account FROM accounts));
 DELETE FROM accounts WHERE account NOT IN (SELECT account FROM events WHERE account IS NOT NULL);

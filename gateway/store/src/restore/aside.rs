@@ -2,9 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use nostr_gateway_pipeline::{
-    PendingReview, Placement, SavedPrivateTopic, StoreError, files::Upload,
-};
+use nostr_gateway_pipeline::{PendingReview, Placement, SavedPrivateTopic, StoreError};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Row};
 
@@ -23,7 +21,7 @@ impl Aside {
         Ok(Self(open::reader(&folder.join("gateway.db"))?))
     }
 
-    fn select<T>(
+    pub(crate) fn select<T>(
         &self,
         sql: &str,
         read: impl Fn(&Row<'_>) -> rusqlite::Result<Option<T>>,
@@ -68,13 +66,6 @@ impl Aside {
             events.push((remove::read_event(&self.0, row)?, audience::placement_of(&self.0, row)?));
         }
         Ok(events)
-    }
-
-    pub fn uploads(&self) -> Result<Vec<Upload>, StoreError> {
-        self.select("SELECT hash, uploader, is_guest FROM file_uploads", |row| {
-            let (hash, uploader, is_guest) = row.try_into()?;
-            Ok(Some(Upload { hash, uploader: PublicKey(uploader), is_guest, is_named: false }))
-        })
     }
 
     pub fn private_topics(&self) -> Result<Vec<SavedPrivateTopic>, StoreError> {

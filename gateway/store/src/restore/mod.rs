@@ -37,9 +37,9 @@ impl Store {
 
     /// Adds [`Aside::reviews`] to the review queue, also beyond its limits.
     pub async fn keep_reviews(&self, reviews: Vec<PendingReview>) -> Result<(), StoreError> {
-        let saved = self.change(move |connection| {
+        let saved = self.writes.change(move |connection, changed| {
             for review in &reviews {
-                review_queue::put(connection, review)?;
+                review_queue::put(connection, changed, review)?;
             }
             Ok(reviews.len())
         });

@@ -103,7 +103,7 @@ fn move_to_review(
     };
     remove::remove_row(connection, changed, row, DiscardReason::Held)?;
     discarded::forget_held(connection, changed, id)?;
-    review_queue::put(connection, &review)?;
+    review_queue::put(connection, changed, &review)?;
     Ok(true)
 }
 

@@ -23,7 +23,7 @@ use super::{
     wal_batch::WalBatcher,
 };
 use crate::{
-    accounts, audience, deletion_targets, discarded, event_rows, hidden,
+    accounts, audience, deletion_targets, discarded, event_rows, files, hidden,
     memory::{
         self, MemoryIndex, bloom::prefix, recent_log::RecentLog, topic_versions::ChangeTracker,
     },
@@ -93,6 +93,11 @@ impl Writer<'_> {
                         committed,
                         &mut commit.entries[first..],
                     )?;
+                    files::notes::add_stored(
+                        &transaction,
+                        &self.changed,
+                        &commit.entries[first..],
+                    )?;
                     deletion_requests::equalize_timing(&transaction, write, committed)?;
                     if matches!(committed, WriteOutcome::New(_)) {
                         commit.last_events.add(write);
@@ -152,6 +157,7 @@ impl Writer<'_> {
             retries.next_generation();
         }
         self.memory.versions.raise(news);
+        self.memory.changed_files.publish(self.changed.files.take());
         retries.publish(released);
         if let Some(at) = self.changed.next_retry.take() {
             self.memory.next_retry.fetch_min(at, Ordering::AcqRel);

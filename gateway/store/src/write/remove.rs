@@ -6,7 +6,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::tombstones;
 use crate::{
-    accounts, discarded, event_rows, hidden,
+    accounts, discarded, event_rows, files, hidden,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
     removed_private, review_queue,
@@ -72,6 +72,7 @@ pub(crate) fn remove_row(
         connection.prepare_cached("DELETE FROM older_versions WHERE event = ?1")?.execute([row])?;
     }
     hidden::clear(connection, row)?;
+    files::notes::remove(connection, changed, &event.id)?;
     changed.removed(row);
     // Clients see a newer version themselves, and evictions never stop. The count must not show direct messages.
     let is_routine = matches!(why, DiscardReason::Replaced | DiscardReason::Evicted);

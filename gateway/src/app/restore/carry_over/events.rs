@@ -1,39 +1,40 @@
-//! Keeps events and files through a restore: requests to delete, what waits, and uploads.
+//! Keeps through a restore: requests to delete, what waits, and the files of private topics.
 
-use std::{collections::BTreeSet, fs, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeSet, fs, io, net::Ipv4Addr, path::Path, sync::Arc};
 
 use futures_util::future::join_all;
 
 use super::Merge;
 use crate::{
-    pipeline::{
-        Audience, Candidate, EventWriter, Origin, Placement, Target,
-        files::{FOLDER, FileChange, FileStore},
-    },
+    files,
+    pipeline::{Audience, Candidate, EventWriter, Origin, Placement, Target, files::FOLDER},
     protocol::{TopicName, hex, kinds},
     store::restore::Aside,
 };
 
 impl Merge<'_> {
-    /// Links the uploads that are newer than the backup. Their notes return from members, which may lack the files.
-    pub(super) async fn keep_uploads(&self) -> anyhow::Result<()> {
+    /// Links the files that the backup lacks, and keeps the reasons for them.
+    pub(super) async fn keep_files(&self, same: &BTreeSet<TopicName>) -> anyhow::Result<()> {
         let previous = self.folder.join(FOLDER);
         let restored = self.data_dir.join(FOLDER);
         if !previous.exists() {
             return Ok(());
         }
-        for upload in self.read("uploads", Aside::uploads).unwrap_or_default() {
-            let name = hex::encode(&upload.hash);
-            if !restored.join(&name).exists() {
-                self.core.store.change_files(FileChange::Uploaded(upload)).await?;
-                if let Err(error) = fs::create_dir_all(&restored)
-                    .and_then(|()| fs::hard_link(previous.join(&name), restored.join(&name)))
-                {
-                    tracing::warn!("cannot keep the upload {name} of the previous data: {error}");
-                }
+        let Some(rows) = self.read("files", |aside| aside.files(same)) else { return Ok(()) };
+        fs::create_dir_all(&restored)?;
+        for hash in rows.hashes() {
+            let name = hex::encode(&hash);
+            let from = previous.join(&name);
+            let to = restored.join(&name);
+            if from.exists()
+                && !to.exists()
+                && let Err(error) = fs::hard_link(&from, &to).or_else(|_| copy(&from, &to))
+            {
+                tracing::warn!("cannot keep the file {name} of the previous data: {error}");
             }
         }
-        Ok(())
+        files::flush_folder(&restored)?;
+        Ok(self.core.store.keep_files(rows).await?)
     }
 
     /// Submits the requests to delete and to vanish. Of those in a budget, only the ones with a target here.
@@ -110,4 +111,13 @@ impl Merge<'_> {
         }
         placement
     }
+}
+
+/// For a folder on another disk, or a file system without links.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    files::replace(to, |temporary| {
+        let mut file = fs::File::create(temporary)?;
+        io::copy(&mut fs::File::open(from)?, &mut file)?;
+        Ok(file)
+    })
 }

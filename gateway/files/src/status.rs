@@ -1,0 +1,232 @@
+//! Counts the files that are here, that are missing, and that other members have.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream};
+use nostr_gateway_pipeline::{
+    PeerId, StoreError,
+    files::{FileHash, Holding, MAX_HOLDINGS},
+};
+use nostr_gateway_protocol::TopicName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::{
+    Files,
+    catalog::{Entry, MAX_MISSING},
+    fetch::MAX_QUERIES,
+    rule::Reason,
+    wanted::Obstacle,
+};
+
+/// Neighbors that have just got a note need a moment for its files.
+const NEIGHBOR_DELAY: Duration = Duration::from_secs(2);
+
+/// The files on the disk, and their limits.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Usage {
+    /// The files that are never evicted, also if they were fetched.
+    pub uploads: u64,
+    pub upload_bytes: u64,
+    pub max_upload_bytes: u64,
+    pub fetched: u64,
+    pub fetched_bytes: u64,
+    pub max_fetched_bytes: u64,
+    pub max_file_bytes: u64,
+    /// Files that notes name, and that are not on the disk.
+    #[serde(default)]
+    pub missing: u64,
+}
+
+/// The files that the notes of one topic name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TopicFiles {
+    pub present: u64,
+    pub missing: Vec<MissingFiles>,
+    /// Not counted as missing: no member has them, and their links may lead to other servers.
+    pub elsewhere: u64,
+    /// More may be missing.
+    pub approximate: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MissingFiles {
+    pub why: Obstacle,
+    pub files: u64,
+}
+
+/// What other members have of some files on this gateway's disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Copies {
+    pub files: u64,
+    /// No member that has answered has these.
+    pub only_here: u64,
+    /// Own files that members have, but may evict.
+    pub evictable: u64,
+}
+
+/// A file about which members are asked.
+struct Local {
+    hash: FileHash,
+    /// `None` if it is missing here.
+    size: Option<u64>,
+    is_own: bool,
+}
+
+impl Local {
+    fn of(hash: &FileHash, entry: &Entry) -> Self {
+        Self { hash: *hash, size: entry.size, is_own: entry.reason().is_own() }
+    }
+}
+
+impl Files {
+    pub async fn usage(&self) -> Usage {
+        // The problem list reports a failure, and the last figures are better than none.
+        drop(self.settle().await);
+        let catalog = self.catalog.lock();
+        let totals = catalog.totals();
+        let missing = catalog.missing().filter(|(hash, entry)| {
+            entry.verdict.places.iter().any(|place| catalog.obstacle(hash, place).is_some())
+        });
+        Usage {
+            uploads: totals.own.files,
+            upload_bytes: totals.own.bytes,
+            max_upload_bytes: self.config.uploads_bytes,
+            fetched: totals.others.files,
+            fetched_bytes: totals.others.bytes,
+            max_fetched_bytes: self.config.others_bytes,
+            max_file_bytes: self.config.max_file_bytes,
+            missing: missing.count() as u64,
+        }
+    }
+
+    /// Tries again to fetch all missing files of a topic. [`Self::retries_left`] tells when that has ended.
+    ///
+    /// # Errors
+    /// When the store or the folder cannot be read.
+    pub async fn retry(&self, topic: &TopicName) -> Result<(), StoreError> {
+        self.settle_all().await?;
+        self.catalog.lock().wanted.retry_topic(topic);
+        self.has_wanted.notify_one();
+        Ok(())
+    }
+
+    pub fn retries_left(&self, topic: &TopicName) -> usize {
+        self.catalog.lock().wanted.awaited(topic)
+    }
+
+    pub fn in_topic(&self, topic: &TopicName) -> TopicFiles {
+        let catalog = self.catalog.lock();
+        let mut found = TopicFiles::default();
+        let mut missing = BTreeMap::new();
+        for (hash, entry) in catalog.entries() {
+            let Some(place) = entry.place(topic) else { continue };
+            if entry.is_present(place) {
+                found.present += 1;
+            } else if let Some(obstacle) = catalog.obstacle(hash, place) {
+                *missing.entry(obstacle).or_default() += 1;
+            } else {
+                found.elsewhere += 1;
+            }
+        }
+        found.missing.extend(missing.into_iter().map(|(why, files)| MissingFiles { why, files }));
+        found.approximate = catalog.missing().len() >= MAX_MISSING;
+        found
+    }
+
+    /// The uploads that no stored note names, so that no member can have them.
+    pub fn unposted(&self) -> u64 {
+        let catalog = self.catalog.lock();
+        let unposted = catalog.entries().filter(|(_, entry)| {
+            entry.size.is_some() && entry.reason().is_own() && entry.verdict.places.is_empty()
+        });
+        unposted.count() as u64
+    }
+
+    /// Asks the neighbors, or all members, about the files that depend on this gateway: its own, and orphans.
+    pub async fn copies_in_topic(&self, topic: &TopicName, asks_all: bool) -> Copies {
+        let mut files = Vec::new();
+        for (hash, entry) in self.catalog.lock().entries() {
+            if entry.size.is_some()
+                && entry.reason() != Reason::Copy
+                && entry.place(topic).is_some()
+            {
+                files.push(Local::of(hash, entry));
+            }
+        }
+        let copies = self.copies(topic, &files, asks_all).await;
+        if copies.only_here == 0 || self.services.peers.members(topic, false).is_empty() {
+            return copies;
+        }
+        sleep(NEIGHBOR_DELAY).await;
+        self.copies(topic, &files, asks_all).await
+    }
+
+    /// Counts the files of a note that no neighbor has. Those that may be on other servers do not count.
+    pub async fn lacking_at_neighbors(
+        &self,
+        topic: &TopicName,
+        hashes: &BTreeSet<FileHash>,
+    ) -> u64 {
+        drop(self.settle().await);
+        let mut files = Vec::new();
+        for hash in hashes {
+            if let Some(entry) = self.catalog.lock().get(hash)
+                && let Some(place) = entry.place(topic)
+                && (entry.verdict.is_admitted || !place.has_web_link)
+            {
+                files.push(Local::of(hash, entry));
+            }
+        }
+        self.copies(topic, &files, false).await.only_here
+    }
+
+    async fn copies(&self, topic: &TopicName, files: &[Local], asks_all: bool) -> Copies {
+        let hashes = Vec::from_iter(files.iter().map(|file| file.hash));
+        let mut answers = stream::iter(self.services.peers.members(topic, asks_all))
+            .map(|peer| self.all_holdings(peer, topic, &hashes))
+            .buffer_unordered(MAX_QUERIES);
+        let mut only_here = BTreeSet::from_iter(&hashes);
+        let mut at_risk = only_here.clone();
+        while !at_risk.is_empty()
+            && let Some(holdings) = answers.next().await
+        {
+            for (file, holding) in files.iter().zip(holdings) {
+                if let Some(holding) = holding
+                    && file.size.is_none_or(|size| size == holding.size)
+                {
+                    only_here.remove(&file.hash);
+                    if holding.is_kept || !file.is_own {
+                        at_risk.remove(&file.hash);
+                    }
+                }
+            }
+        }
+        Copies {
+            files: files.len() as u64,
+            only_here: only_here.len() as u64,
+            evictable: (at_risk.len() - only_here.len()) as u64,
+        }
+    }
+
+    /// A member's answers, up to its first failure.
+    async fn all_holdings(
+        &self,
+        peer: PeerId,
+        topic: &TopicName,
+        hashes: &[FileHash],
+    ) -> Vec<Option<Holding>> {
+        let mut all = Vec::new();
+        for batch in hashes.chunks(MAX_HOLDINGS) {
+            let Ok(holdings) = self.services.peers.holdings(peer, topic, batch).await else {
+                break;
+            };
+            all.extend(holdings);
+        }
+        all
+    }
+}

@@ -1,0 +1,144 @@
+// Removes location and camera data from a picture, or says why it cannot. Loaded with the first attachment.
+import { h } from "./dom.js";
+
+/** Phones refuse larger canvases. */
+const MAX_PIXELS = 16_000_000;
+const QUALITY = 0.9;
+/** The chunks of a PNG that only describe its pixels, colors and frames. */
+const PNG_CHUNKS = /^(IHDR|PLTE|IDAT|IEND|tRNS|gAMA|cHRM|sRGB|iCCP|cICP|acTL|fcTL|fdAT)$/;
+/** Pictures and videos whose type a system may not know: HEIC, MP4, and the TIFF of raw photos. */
+const CAMERA_FILE = /^(.{4}ftyp|II\*|MM.\*)/s;
+
+/**
+ * Each returns the parts of a file that stay, and throws if it is malformed. What follows the picture is dropped,
+ * because phones append videos and further pictures with data of their own.
+ * @typedef {(view: DataView<ArrayBuffer>) => BlobPart[]} Filter
+ */
+
+/** @type {(view: DataView, at: number, length: number) => string} */
+const text = (view, at, length) => String.fromCharCode(...new Uint8Array(view.buffer.slice(at, at + length)));
+
+/** @type {Filter} */
+function filterGif(view) {
+	/** @type {(flagsAt: number) => number} */
+	const palette = (flagsAt) => (view.getUint8(flagsAt) & 0x80 ? 6 << (view.getUint8(flagsAt) & 7) : 0);
+	let at = 13 + palette(10);
+	const parts = [view.buffer.slice(0, at)];
+	while (text(view, at, 1) !== ";") {
+		const start = at;
+		const isFrame = text(view, at, 1) === ",";
+		const isTiming = view.getUint8(at + 1) === 0xf9 || text(view, at + 3, 8) === "NETSCAPE";
+		at += isFrame ? 11 + palette(at + 9) : 2;
+		while (view.getUint8(at) > 0) at += view.getUint8(at) + 1;
+		at += 1;
+		if (isFrame || isTiming) parts.push(view.buffer.slice(start, at));
+	}
+	return [...parts, ";"];
+}
+
+/** @type {Filter} */
+function filterPng(view) {
+	const parts = [view.buffer.slice(0, 8)];
+	for (let at = 8; ; ) {
+		const name = text(view, at + 4, 4);
+		const end = at + 12 + view.getUint32(at);
+		if (PNG_CHUNKS.test(name)) parts.push(view.buffer.slice(at, end));
+		if (name === "IEND") return parts;
+		at = end;
+	}
+}
+
+/** @type {(view: DataView, tiff: number) => BlobPart[]} A new Exif segment with nothing but the orientation. */
+function orientationOnly(view, tiff) {
+	const isLittleEndian = text(view, tiff, 2) === "II";
+	const directory = tiff + view.getUint32(tiff + 4, isLittleEndian);
+	for (let index = 0; index < view.getUint16(directory, isLittleEndian); index++) {
+		const entry = directory + 2 + 12 * index;
+		if (view.getUint16(entry, isLittleEndian) !== 0x112) continue;
+		const newEntry = [1, 0x12, 0, 3, 0, 0, 0, 1, 0, view.getUint16(entry + 8, isLittleEndian), 0, 0];
+		const newDirectory = Uint8Array.of(0, 1, ...newEntry, 0, 0, 0, 0);
+		return [Uint8Array.of(0xff, 0xe1, 0, 34), "Exif\0\0MM\0*\0\0\0\x08", newDirectory];
+	}
+	return [];
+}
+
+/** @type {Filter} */
+function filterJpeg(view) {
+	/** @type {(word: number) => boolean} Not the escapes, restart markers and padding within a scan. */
+	const beginsSegment = (word) => word > 0xff00 && word < 0xffff && (word & 0xf8) !== 0xd0;
+	/** @type {BlobPart[]} */
+	const parts = [view.buffer.slice(0, 2)];
+	let at = 2;
+	while (view.getUint16(at) !== 0xffd9) {
+		let end = at + 2 + view.getUint16(at + 2);
+		while (!beginsSegment(view.getUint16(end))) end++;
+		const isMetadata = view.getUint16(at) >= 0xffe0;
+		const name = text(view, at + 4, 5);
+		if (!isMetadata || ["JFIF\0", "ICC_P", "Adobe"].includes(name)) parts.push(view.buffer.slice(at, end));
+		else if (name === "Exif\0") parts.push(...orientationOnly(view, at + 10));
+		at = end;
+	}
+	return [...parts, view.buffer.slice(at, at + 2)];
+}
+
+/** @type {[string, string, Filter][]} By the first bytes. */
+const FILTERS = [
+	["GIF8", "image/gif", filterGif],
+	["\x89PNG", "image/png", filterPng],
+	["\xff\xd8\xff", "image/jpeg", filterJpeg],
+];
+
+/** @type {(file: File, start: string, bitmap: ImageBitmap) => Promise<Attachment | undefined>} */
+async function filtered(file, start, { width, height }) {
+	const [, type, filter] = FILTERS.find(([signature]) => start.startsWith(signature)) ?? [];
+	if (!filter) return;
+	const blob = new Blob(filter(new DataView(await file.arrayBuffer())), { type });
+	return { blob, name: file.name, dim: `${width}x${height}` };
+}
+
+/** Browsers that resist fingerprinting return noise, or white. */
+function isCanvasTrue() {
+	const context = h("canvas", { width: 8, height: 8 }).getContext("2d");
+	if (!context) return false;
+	const pixels = Uint8ClampedArray.from({ length: 256 }, (_, at) => (at % 4 === 3 ? 255 : at));
+	context.putImageData(new ImageData(pixels, 8), 0, 0);
+	// Some change only the lowest bits, which no one sees.
+	return context.getImageData(0, 0, 8, 8).data.every((value, at) => Math.abs(value - pixels[at]) < 4);
+}
+
+/**
+ * Encodes the upright pixels again, so that no metadata of any format remains.
+ * @type {(file: File, bitmap: ImageBitmap) => Promise<Attachment | undefined>}
+ */
+async function redrawn(file, bitmap) {
+	const scale = Math.min(1, Math.sqrt(MAX_PIXELS / (bitmap.width * bitmap.height)));
+	const [width, height] = [bitmap.width, bitmap.height].map((side) => Math.ceil(side * scale));
+	const canvas = h("canvas", { width, height });
+	canvas.getContext("2d")?.drawImage(bitmap, 0, 0, width, height);
+	const type = /jpeg|hei[cf]/.test(file.type) ? "image/jpeg" : /webp|avif/.test(file.type) ? "image/webp" : "image/png";
+	const blob = await new Promise((resolve) => canvas.toBlob(resolve, type, QUALITY));
+	return blob && { blob, name: file.name, dim: `${width}x${height}` };
+}
+
+/** @type {(file: File) => Promise<Attachment>} */
+export async function prepare(file) {
+	const { name, type } = file;
+	const start = text(new DataView(await file.slice(0, 8).arrayBuffer()), 0, 8);
+	const unchanged = { blob: file, name };
+	const warning = `Location data cannot be removed from ${name}.`;
+	const bitmap = /^(audio|video)\//.test(type) ? undefined : await createImageBitmap(file).catch(() => {});
+	if (!bitmap) {
+		if (type.startsWith("image/"))
+			return { ...unchanged, warning: `This browser cannot read ${name}, and so cannot remove its location data.` };
+		return type.startsWith("video/") || CAMERA_FILE.test(start) ? { ...unchanged, warning } : unchanged;
+	}
+	try {
+		// A canvas would keep only the first frame of a GIF.
+		const usesCanvas = !start.startsWith("GIF8") && isCanvasTrue();
+		return (await (usesCanvas ? redrawn(file, bitmap) : filtered(file, start, bitmap))) ?? { ...unchanged, warning };
+	} catch {
+		return { ...unchanged, warning };
+	} finally {
+		bitmap.close();
+	}
+}

@@ -1,0 +1,148 @@
+//! Indexes the notes that name files, in the transaction that stores, holds or removes them.
+
+use nostr_gateway_pipeline::{
+    LogEntry, Origin, PendingReview, StoreError,
+    files::{FileHash, has_web_link, named_by},
+};
+use nostr_gateway_protocol::{Event, EventId, TopicName};
+use rusqlite::{Connection, OptionalExtension};
+
+use super::{execute, topic};
+use crate::{Store, memory::topic_versions::ChangeTracker, review_queue, write::remove};
+
+/// The value of `files` in the table `state` when all notes are indexed.
+const COMPLETE: i64 = i64::MAX;
+/// Notes in one commit, which other writes wait for.
+const BATCH: usize = 200;
+
+/// A private note in one topic. Public ones do not count, because anyone can copy them into a topic.
+struct Note<'a> {
+    event: &'a Event,
+    topic: &'a TopicName,
+    /// As in the event log.
+    origin: &'a str,
+    is_stored: bool,
+}
+
+pub(crate) fn add_stored(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    entries: &[LogEntry],
+) -> rusqlite::Result<()> {
+    for LogEntry { event, topic, reach, origin, .. } in entries {
+        if let Some(topic) = topic
+            && reach.audience.is_private()
+        {
+            add(connection, changed, &Note { event, topic, origin, is_stored: true })?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn add_held(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    PendingReview { event, placement, origin, .. }: &PendingReview,
+) -> rusqlite::Result<()> {
+    if placement.audience.is_private() {
+        for topic in &placement.topics {
+            add(connection, changed, &Note { event, topic, origin, is_stored: false })?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn remove(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: &EventId,
+) -> rusqlite::Result<()> {
+    let hashes: Vec<FileHash> = connection
+        .prepare_cached("SELECT hash FROM file_notes WHERE id = ?1")?
+        .query_map([id.0], |row| row.get(0))?
+        .collect::<Result<_, _>>()?;
+    if !hashes.is_empty() {
+        execute(connection, "DELETE FROM file_notes WHERE id = ?1", [id.0])?;
+        changed.files.borrow_mut().extend(hashes);
+    }
+    Ok(())
+}
+
+fn add(connection: &Connection, changed: &ChangeTracker, note: &Note<'_>) -> rusqlite::Result<()> {
+    let Note { event, topic, origin, is_stored } = note;
+    let hashes = named_by(event);
+    if hashes.is_empty() {
+        return Ok(());
+    }
+    let is_local = match Origin::of_log_name(origin) {
+        // The notes of relays link public servers.
+        Origin::Upstream { .. } => return Ok(()),
+        Origin::Client { .. } => true,
+        _ => false,
+    };
+    // A note in several topics uses one claim.
+    let was_stored = connection
+        .prepare_cached("SELECT 1 FROM file_notes WHERE id = ?1 AND is_stored")?
+        .exists([event.id.0])?;
+    let mut insert = connection.prepare_cached(
+        "INSERT INTO file_notes VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, NULL) ON CONFLICT DO UPDATE SET \
+         created_at = ?5, is_local = is_local OR ?6, has_web_link = ?7, is_stored = is_stored OR ?8, lost_at = NULL",
+    )?;
+    let mut use_upload = connection.prepare_cached(
+        "UPDATE file_uploads SET is_named = 1, claims = max(0, claims - ?3) WHERE hash = ?1 AND uploader = ?2",
+    )?;
+    for hash in &hashes {
+        insert.execute((
+            hash,
+            topic.as_str(),
+            event.id.0,
+            event.pubkey.0,
+            event.created_at.cast_signed(),
+            is_local,
+            has_web_link(event, hash),
+            is_stored,
+        ))?;
+        if *is_stored && use_upload.execute((hash, event.pubkey.0, !was_stored))? > 0 {
+            let enter = "INSERT OR IGNORE INTO file_topics (hash, topic) VALUES (?1, ?2)";
+            execute(connection, enter, (hash, topic.as_str()))?;
+        }
+    }
+    changed.files.borrow_mut().extend(hashes);
+    Ok(())
+}
+
+/// Adds the held notes, and those in the log after the saved position.
+pub(super) async fn complete_index(store: &Store) -> Result<(), StoreError> {
+    let saved = store.select("SELECT value FROM state WHERE name = 'files'", (), |row| row.get(0));
+    let position: i64 = saved.await?.pop().unwrap_or(0);
+    if position == COMPLETE {
+        return Ok(());
+    }
+    let sql = "SELECT row, topics.name AS topic, origins.name FROM ( \
+                 SELECT row, topic, origin FROM events WHERE audience IN (1, -1, -2) AND row > ?1 UNION ALL \
+                 SELECT row, joins.topic, joins.origin FROM joins CROSS JOIN events ON row = event \
+                 WHERE audience IN (1, -1, -2) AND seq > ?1 \
+               ) JOIN topics USING (topic) JOIN origins USING (origin)";
+    let entries: Vec<(i64, TopicName, String)> =
+        store.select(sql, [position], |row| Ok((row.get(0)?, topic(row)?, row.get(2)?))).await?;
+    for batch in entries.chunks(BATCH) {
+        let batch = batch.to_vec();
+        let added = store.writes.change(move |connection, changed| {
+            for (row, topic, origin) in &batch {
+                if let Some(event) = &remove::read_event(connection, *row).optional()? {
+                    add(connection, changed, &Note { event, topic, origin, is_stored: true })?;
+                }
+            }
+            Ok(batch.len())
+        });
+        added.await?;
+    }
+    let finished = store.writes.change(|connection, changed| {
+        let mut held = connection.prepare("SELECT * FROM review_queue")?;
+        for review in held.query_map([], review_queue::read)?.flatten() {
+            add_held(connection, changed, &review)?;
+        }
+        connection.execute("REPLACE INTO state (name, value) VALUES ('files', ?1)", [COMPLETE])
+    });
+    finished.await.map(drop)
+}

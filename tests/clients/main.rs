@@ -172,6 +172,8 @@ const LIBRARIES: &[Library] = &[
             "kinds, reactions and unread notes",
             "a reaction that crosses a new note",
             "withdrawn reactions",
+            "any file",
+            "a falsified canvas",
             "a file is never a page",
             "delete",
         ]],

@@ -74,6 +74,7 @@ await check("pictures without metadata", async () => {
     const chooser = ada.locator("[type=file]");
     await chooser.setInputFiles({ name: "text.png", mimeType: "image/png", buffer: Buffer.from(PLACE) });
     await sees(ada, "cannot read text.png");
+    await press(ada, "Remove: text.png");
     await chooser.setInputFiles(await photo("jpeg"));
     for (const [how, type] of [["paste", "png"], ["drop", "webp"]]) {
         await ada.getByLabel("Your note").evaluate((field, [how, type, bytes]) => {
@@ -168,6 +169,63 @@ await check("withdrawn reactions", async () => {
     await home.run("unhide", hidden);
     await sees(note(page, "The shore"), "❤️ 1 reaction");
     await page.close();
+});
+
+/** Posts the draft, and returns the bytes of its files at another member. */
+async function postedFiles(page, text) {
+    await page.getByLabel("Your note").fill(text);
+    await press(page, "Post");
+    await sees(note(page, text), "Another member has it");
+    await note(bob, text).scrollIntoViewIfNeeded();
+    const { content } = (await inTopic({ kinds: [1] })).find(({ content }) => content.startsWith(text));
+    return Promise.all(content.match(/[\da-f]{64}/g).map(async (hash) => Buffer.from(await (await fetch(gateways[1].page + hash)).arrayBuffer())));
+}
+
+await check("any file", async () => {
+    const hex = (text) => Buffer.from(text, "hex");
+    const head = hex("47494638396101000100800000000000ffffff");
+    const frames = hex("21f904000a0000002c0000000001000100000202440100".repeat(2) + "3b");
+    const comment = Buffer.concat([hex("21fe10"), Buffer.from(`${PLACE}\0`)]);
+    const sound = Buffer.concat([hex("52494646641f000057415645666d74201000000001000100401f0000401f00000100080064617461401f0000"), Buffer.alloc(8000)]);
+    const files = [
+        { name: "wave.gif", mimeType: "image/gif", buffer: Buffer.concat([head, comment, frames]) },
+        { name: "song.wav", mimeType: "audio/wav", buffer: sound },
+        { name: "Menü.pdf", mimeType: "application/pdf", buffer: Buffer.from("%PDF-1.7") },
+        { name: "list.md", mimeType: "application/octet-stream", buffer: Buffer.from("- milk") },
+        { name: "phone.heic", mimeType: "application/octet-stream", buffer: Buffer.from("\0\0\0\x18ftypheic\0\0\0\0mif1heic") },
+    ];
+    await open(ada, "family");
+    await open(bob, "family");
+    await ada.locator("[type=file]").setInputFiles(files);
+    await sees(ada, "cannot be removed from phone.heic");
+    await assertLayout(ada, "question");
+    await press(ada, "Post");
+    await sees(ada, "Attach or remove phone.heic first");
+    await press(ada, "Attach anyway: phone.heic");
+    assert.deepEqual(await postedFiles(ada, "All sorts"), [Buffer.concat([head, frames]), ...files.slice(1).map(({ buffer }) => buffer)]);
+    await bob.waitForFunction(() => document.querySelector("audio")?.duration === 1);
+    for (const { name } of files.slice(1)) await sees(note(bob, "All sorts"), `Save ${name}`);
+
+    const player = await ada.context().newPage();
+    await player.goto((await inTopic({ kinds: [1] })).flatMap(({ content }) => content.match(/http.*\.wav/) ?? [])[0]);
+    await player.waitForFunction(() => document.querySelector("video")?.duration === 1);
+    await player.close();
+});
+
+await check("a falsified canvas", async () => {
+    const photos = await Promise.all(["jpeg", "png", "webp"].map(photo));
+    // As Firefox with privacy.resistFingerprinting does.
+    await ada.evaluate(() => {
+        CanvasRenderingContext2D.prototype.getImageData = () => new ImageData(8, 8);
+        HTMLCanvasElement.prototype.toBlob = (done) => done(new Blob(["noise"]));
+    });
+    await ada.locator("[type=file]").setInputFiles(photos.map((one) => ({ ...one, buffer: Buffer.concat([one.buffer, Buffer.from(PLACE)]) })));
+    await sees(ada, "cannot be removed from lake.webp");
+    await press(ada, "Remove: lake.webp");
+    assert.deepEqual((await postedFiles(ada, "No canvas")).map((bytes) => bytes.includes(PLACE)), [false, false]);
+    const pictures = note(bob, "No canvas").locator(".picture");
+    await pictures.nth(1).waitFor();
+    assert.deepEqual(await pictures.evaluateAll((all) => Promise.all(all.map((image) => image.decode().then(() => image.naturalWidth)))), [400, 600]);
 });
 
 await check("a file is never a page", async () => {

@@ -78,6 +78,15 @@ def missing_file(now: Snapshot) -> Iterator[Case]:
                 yield Case(at.serves_file(digest), f"{at} does not serve the file of {note}", note, readers)
 
 
+def lost_file(now: Snapshot) -> Iterator[Case]:
+    """While its note exists, a file stays where it was acknowledged, unless the operator has removed the note there."""
+    for digest, at in now.world.keepers.items():
+        note = now.world.files[digest]
+        if at in now.world.gateways and note.acknowledged and note in now.current:
+            if note.id not in at.refused and any(note in stored for stored in now.stored.values()):
+                yield Case(at.has_file(digest) or now.may_lack(at, note), f"{at} has lost the file of {note}", note, [at])
+
+
 def hidden_file(now: Snapshot) -> Iterator[Case]:
     """A member does not serve the fetched file of a note that it hides."""
     for digest, note, readers in files_and_readers(now):
@@ -87,7 +96,7 @@ def hidden_file(now: Snapshot) -> Iterator[Case]:
 
 
 def obsolete_file(now: Snapshot) -> Iterator[Case]:
-    """A fetched file is deleted with its note. An upload may stay, if its note was refused or deleted at once."""
+    """A fetched file is deleted with its note. An upload may stay, if it has a claim left."""
     for at in (at for at in now.world.gateways if PRIVATE_TOPIC in at.topics):
         for digest, note in now.world.files.items():
             if note.origin != at.name and any(new.kind == DELETION and obsoletes(new, note) for new in now.stored[at]):
@@ -306,6 +315,9 @@ def untrue_status(world: World) -> Iterator[Case]:
             (at.home / f"sync-{topic}.txt").write_text(done.stdout + done.stderr)
             if "is in sync" not in done.stdout or at in world.old:
                 continue
+            for digest, note in world.files.items():
+                if topic == PRIVATE_TOPIC and note in before.inside[at, topic] and note in before.current:
+                    yield Case(at.has_file(digest), f'{at} says "{topic} is in sync" without the file of {note}', note)
             neighbors, ids = before.neighbors[at][topic] & at.neighbors()[topic], at.export("--topic", topic).keys()
             for peer in (peer for peer in world.all if peer.id in neighbors and topic in peer.all_topics):
                 first = before.inside[at, topic] ^ before.inside[peer, topic]
@@ -325,6 +337,7 @@ def misbehaved(world: World) -> Iterator[Case]:
 
 
 ALWAYS = [leaked, leaked_to_removed, leaked_file, leaked_by_plugin, misplaced, unhidden, oversent, lost_in_restore]
+ALWAYS += [lost_file]
 EVENTUALLY = [lost, unapplied, obsolete, diverged, incomplete, unrouted, without_context, incomplete_timeline]
 EVENTUALLY += [unbridged_down, unbridged_up, unbridged_deletion]
 EVENTUALLY_FILES = [missing_file, hidden_file, obsolete_file]

@@ -105,6 +105,7 @@ def lose_machine(world: World, at: Gateway, dice: Random) -> None:
     world.stop(at, signal.SIGTERM)
     shutil.copy(at.data / "secrets.key", at.home)
     shutil.rmtree(at.data)
+    world.keepers = {digest: keeper for digest, keeper in world.keepers.items() if keeper is not at}
     # Any two listed members confirm a member, even removed ones. An admin pauses until its operator has checked.
     at.is_informed = at is world.admin and world.has_removed_friends
     at.due_context.clear()

@@ -134,7 +134,18 @@ def crowded_out(world: World) -> Iterator[Case]:
     return observed(world, "crowded_out")
 
 
+def served_damage(world: World) -> Iterator[Case]:
+    """A client gets the right bytes of a file, or none."""
+    return observed(world, "served_damage")
+
+
+def false_retirement(world: World) -> Iterator[Case]:
+    """`can-retire` counts each file that no other member keeps."""
+    return observed(world, "false_retirement")
+
+
 ALWAYS = [told_id, told_key, told_admitted, told_hash, used_private_list]
 # These read what operations have recorded.
 RECORDED = [read_by_removed, read_other_topic, refused_holder, unpaused_admin, passed_on, unannounced_wait]
 RECORDED += [restored_grant, dropped_wait, unreviewed, unshared, still_hidden, crowded_out]
+RECORDED += [served_damage, false_retirement]

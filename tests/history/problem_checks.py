@@ -161,6 +161,9 @@ def stale_problem(world: World) -> Iterator[Case]:
         listed = {(problem.code, problem.subject) for problem in list_problems(at)}
         may_remain = {"answers_waiting": is_paused, "tunnel_detected": at.has_seen_tunnel}
         may_remain["target_missing"] = bool(orphans(world, at))
+        # Each recovery of the admin removes a member, too, and the limit for others' files stays small.
+        may_remain["files_orphaned"] = bool(world.old_invites) or world.has_removed_friends
+        may_remain["files_missing"] = any(digest not in world.keepers and not at.has_file(digest) for digest in world.files)
         listed = {(code, subject) for code, subject in listed if not may_remain.get(code)}
         expected = {("topic_paused", PRIVATE_TOPIC)} if is_paused else set()
         yield Case(listed == expected, f"the healed {at} lists {listed or 'nothing'}, not {expected or 'nothing'}")

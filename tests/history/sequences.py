@@ -9,6 +9,7 @@ import answer_operations as answers
 import background
 import community_operations as community
 import faulty_operations as faulty
+import file_operations as files
 import member_operations as members
 import operations as op
 import problem_operations as problems
@@ -71,7 +72,7 @@ def users(world: World) -> None:
     share_file(world, desktop, laptop)
     do(world, desktop, op.delete)
     share_file(world, desktop, laptop)
-    do(world, laptop, op.hide_file)
+    do(world, laptop, op.hide_file, files.correct_typo, files.damage_file, files.album, files.ask_to_retire)
 
     for function in (op.hide, op.operator_delete):
         await_event(server, world.publish(desktop, GUESTS[1], NOTE, "global"))
@@ -96,8 +97,9 @@ def faults(world: World) -> None:
     do(world, desktop, op.partition, op.note, op.reconnect, op.days_pass)
     for at in world.gateways:
         op.revive(world, at)
+    share_file(world, desktop, laptop)
     do(world, desktop, members.recover_admin, op.note, op.backup, op.note, members.remove_member)
-    do(world, server, op.note, op.backup, op.note, op.restore_and_import, op.export_and_import)
+    do(world, server, op.note, op.backup, op.note, files.album, op.restore_and_import, op.export_and_import)
     do(world, phone, op.backup, op.note, op.restore)
     do(world, laptop, op.backup, op.note, members.restore_on_new_machine)
 

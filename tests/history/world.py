@@ -36,6 +36,8 @@ ADMITTED, SILENT_FRIEND, VISITOR = "ada", "silas", "vera"
 OTHER_USERS = [PHONE_GUEST, PRIVATE_AUTHOR, FRIEND, MENTIONED, NEWCOMER, Role.OWNER.value, Role.GUEST.value]
 OTHER_USERS += [ADMITTED, SILENT_FRIEND, VISITOR]
 SMALL_MAX_EVENTS = 12
+# The size of each file, and how many of other members a gateway keeps.
+FILE_BYTES, OTHERS_FILES = 15_000, 3
 
 
 class World:
@@ -47,6 +49,7 @@ class World:
             gateway.settings["relay.proxy_listen"] = f"127.0.0.1:{gateway.proxy_port}"
             gateway.settings["relay.phone_listen"] = f"127.0.0.1:{gateway.phone_port}"
             gateway.settings |= {"access.read": "open", "access.write": "open"}
+            gateway.settings["files.others_bytes"] = str(OTHERS_FILES * FILE_BYTES)
         # An earlier release is only a neighbor: no operation chooses it, and the model does not apply to it.
         places = {len(GATEWAYS): ("old", "bob"), len(GATEWAYS) + 3: ("old2", "carol")}
         self.old = [Gateway(n, *who, ["global", PRIVATE_TOPIC], old, folder) for n, who in places.items() if old]
@@ -93,8 +96,10 @@ class World:
         self.old_invites: list[str] = []
         self.tally = Tally()
         self.events: list[Event] = []
-        # Each hash with the one private note that names it.
+        # Each hash with the last private note that names it.
         self.files: dict[str, Event] = {}
+        # The gateway that must keep each file. A lost machine ends that duty, and a recovered file renews it.
+        self.keepers: dict[str, Gateway] = {}
         # Ids of events that enter no topic, so that the model leaves them out, and of the drafts for visitors.
         self.local: set[str] = set()
         self.drafts: set[str] = set()
@@ -188,8 +193,9 @@ class World:
         name = f"{text}-{len(self.events)}"
         content = f"{FETCH}/{name}" if kind == NOTE else f'{{"name":"{name}"}}'
         digest = None
-        if kind == NOTE and topic == PRIVATE_TOPIC and len(self.events) % 3 and author not in at.rules.banned:
-            digest = at.upload(self.keys[author], name.encode() * 5000)
+        gets_file = len(self.events) % 3 and author not in at.rules.banned and all(tag[0] != "x" for tag in tags)
+        if kind == NOTE and topic == PRIVATE_TOPIC and gets_file:
+            digest = at.upload(self.keys[author], name.encode().ljust(FILE_BYTES))
             tags = [*tags, ["x", digest]]
         elif kind == NOTE and PRIVATE_TOPIC not in at.topics:
             tags = [*tags, *(["x", foreign] for foreign in list(self.files)[-2:])]
@@ -198,6 +204,7 @@ class World:
         self.events.append(event)
         if digest:
             self.files[digest] = event
+            self.keepers[digest] = at
         if not self.is_informed(at):
             self.open_to_friends.add(event.id)
         return event

@@ -19,6 +19,8 @@ mod problems;
 mod rule;
 mod serve;
 mod status;
+#[cfg(test)]
+mod tests;
 mod transfer;
 mod wanted;
 

@@ -244,6 +244,11 @@ async fn measure_reports_refusals() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn measure_reports_files() {
+    measure("files", 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn measure_reports_scale() {
     // The first row is from an empty gateway, and the last three have no counts.
     for row in &measure("scale", 10).await[1..7] {

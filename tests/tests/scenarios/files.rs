@@ -11,7 +11,11 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::timeout,
+};
 
 use crate::{
     private_people::{SOON, run},
@@ -299,4 +303,54 @@ async fn a_file_keeps_its_readers_after_a_restore_and_a_repair() {
         file.assert_unknown(&at, &[REMOTE]).await;
         newer.wait_until_served(&at, &[]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_uploader_mirrors_a_file_and_every_answer_has_cors() {
+    let at = home(None).await;
+    let keys = Keys::generate();
+    let [file, unknown] = ["%PDF-1.7", "unknown"].map(File::new);
+    assert_eq!(file.upload(&at, &keys, &[]).await.status, 200);
+    for (file, keys, status) in
+        [(&file, &keys, 200), (&file, &Keys::generate(), 404), (&unknown, &keys, 404)]
+    {
+        let token = file.token(keys, "upload", later());
+        let body = format!(r#"{{"url":"https://blossom.invalid/{}.exe?a=b/c"}}"#, file.hash);
+        let reply =
+            http::with_body(&at.relay, "PUT", "/mirror", &[("Authorization", &token)], &body).await;
+        assert_eq!(reply.status, status, "{}", reply.body);
+        assert_eq!(reply.body.contains(&format!("{}/{}.pdf", at.relay, file.hash)), status == 200);
+    }
+    let saved_as = format!("attachment; filename=\"{}.pdf\"", file.hash);
+    assert_eq!(file.request(&at, "GET", &[]).await.header("content-disposition"), Some(&*saved_as));
+    for (method, path, status) in [
+        ("GET", "/abc.png", 404),
+        ("GET", "/list/abc", 404),
+        ("OPTIONS", "/media", 204),
+        ("PUT", "/media", 404),
+        ("GET", "/mirror", 405),
+    ] {
+        let reply = http::request(&at.relay, method, path, &[]).await;
+        assert_eq!(
+            (reply.status, reply.header("access-control-allow-origin")),
+            (status, Some("*"))
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_oversized_upload_gets_its_refusal_at_once_and_may_finish() {
+    let at = home(None).await;
+    let token = File::new("large").token(&Keys::generate(), "upload", later());
+    let head = format!(
+        "PUT /upload HTTP/1.1\r\nHost: {}\r\nAuthorization: {token}\r\nConnection: close\r\n\
+         Content-Length: 60000000\r\n\r\n",
+        at.relay
+    );
+    let mut stream = TcpStream::connect(&at.relay).await.unwrap();
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    timeout(SOON, stream.read_exact(&mut status)).await.unwrap().unwrap();
+    assert_eq!(&status, b"HTTP/1.1 413");
+    stream.write_all(&vec![0; 60_000_000]).await.expect("the connection stays open");
 }

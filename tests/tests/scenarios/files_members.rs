@@ -9,11 +9,11 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     files::File,
-    private_people::{SOON, friend},
+    private_people::friend,
     private_topics::{becomes, home, publish},
 };
 
-async fn delete(at: &Gateway, keys: &Keys, note: &Event) {
+pub async fn delete(at: &Gateway, keys: &Keys, note: &Event) {
     publish(at, &[events::event(keys, 5, "", &[&["e", &note.id.to_hex()]], events::now())]).await;
 }
 
@@ -71,6 +71,7 @@ async fn an_evicted_file_returns_on_demand_resumed_and_verified() {
     let member = member.restart_with(|it| it.set("files", "others_bytes", "150000")).await;
     let [own, old, new] = ["a", "b", "c"].map(File::picture);
     own.share(&member, &keys, "den").await;
+    own.wait_until_served(&admin, &[]).await;
     for file in [&old, &new] {
         file.share(&admin, &keys, "den").await;
         file.wait_for_disk(&member, true).await;
@@ -81,15 +82,23 @@ async fn an_evicted_file_returns_on_demand_resumed_and_verified() {
     // The source's first half is damaged, so only a resumed transfer can succeed.
     let (head, tail) = old.body.split_at(50_000);
     fs::write(old.path(&admin), "x".repeat(head.len()) + tail).unwrap();
-    let partial =
-        format!("files/partial/{}-{}", old.hash, HEXLOWER.encode(&Sha256::digest("den")[..16]));
-    fs::write(member.data_dir().join(partial), head).unwrap();
+    let topic = HEXLOWER.encode(&Sha256::digest("den")[..16]);
+    fs::write(member.data_dir().join(format!("files/partial/{}-{topic}", old.hash)), head).unwrap();
     old.wait_until_served(&member, &[]).await;
-    new.wait_for_disk(&member, false).await;
-    assert!(own.path(&member).exists());
+    assert!(
+        own.path(&member).exists() && new.path(&member).exists() && !old.path(&member).exists()
+    );
 
+    // The source finds its damage before it sends anything.
     fs::write(new.path(&admin), &old.body).unwrap();
+    fs::remove_file(new.path(&member)).unwrap();
     new.assert_unknown(&member, &[]).await;
-    member.wait_for_metric("nostr_gateway_lies_total", 1, SOON).await;
-    assert!(!new.path(&member).exists());
+    assert!(!new.path(&admin).exists() && !new.path(&member).exists());
+
+    // It does not verify the rest of a resumed transfer, so the receiver must.
+    fs::write(own.path(&member), &old.body).unwrap();
+    fs::remove_file(own.path(&admin)).unwrap();
+    fs::write(admin.data_dir().join(format!("files/partial/{}-{topic}", own.hash)), "GIF").unwrap();
+    own.assert_unknown(&admin, &[]).await;
+    assert!(!own.path(&admin).exists());
 }

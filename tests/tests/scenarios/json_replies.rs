@@ -26,7 +26,7 @@ scan {} --count; retention --dry-run; {"command":"owner","request":{"action":"st
 {"command":"doctor"}; {"command":"page_token"}; {"command":"plugin_look"}
 {"command":"plugin_lift","id":"blocklist"}; {"command":"plugin_forget","id":"absent"}
 {"command":"topic_show","name":"absent"}; open --print; open --sign-out-all; config reload
-topic sync town; topic join market; share $NOTE --topic market; topic leave market
+topic sync town; {"command":"can_retire"}; topic join market; share $NOTE --topic market; topic leave market
 topic create club-$PASS --private; topic invite club-$PASS
 topic allow club-$PASS https://client.example; topic disallow club-$PASS https://client.example
 topic members club-$PASS; topic confirm club-$PASS

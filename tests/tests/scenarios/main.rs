@@ -32,6 +32,7 @@ mod discovery;
 mod doctor;
 mod end_to_end;
 mod files;
+mod files_kept;
 mod files_members;
 mod follow;
 mod full_disk;

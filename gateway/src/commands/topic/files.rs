@@ -17,7 +17,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A step of `topic sync`.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct SyncStep {
     #[serde(flatten)]
     pub events: SyncProgress,

@@ -6,6 +6,7 @@
     reason = "a failure ends only its own measurement"
 )]
 
+mod files;
 mod plugins;
 mod refusals;
 mod scale;
@@ -45,6 +46,7 @@ enum Group {
     Refusals,
     Scale,
     Tls,
+    Files,
 }
 
 /// A name for the command line, and a future that has not started.
@@ -66,6 +68,7 @@ async fn main() -> anyhow::Result<ExitCode> {
         Group::Streams => streams::all(&setup),
         Group::Plugins => plugins::all(&setup),
         Group::Refusals => vec![named("flood", refusals::compare(&setup))],
+        Group::Files => files::all(&setup),
         Group::Scale => scale::all(&setup),
         Group::Tls => vec![named("compare", tls::compare(&setup))],
     };

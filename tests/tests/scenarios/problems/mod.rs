@@ -2,6 +2,7 @@
 //! list, applies the printed remedy, and sees it end.
 
 mod agreement;
+mod files;
 mod machine;
 mod owners;
 mod plugins;
@@ -52,6 +53,10 @@ table! {
     topics::a_guest_is_confirmed_on_a_new_machine => AccessUnconfirmed;
     topics::an_answer_gets_its_target_or_is_shared => TargetMissing, TargetMissing;
     topics::a_removed_gateway_leaves_the_topic => TopicNotAccepted;
+
+    files::own_files_get_room_and_a_damaged_one_is_uploaded_again => FilesOverQuota, FilesMissing;
+    #[ignore = "needs faketime"]
+    files::the_files_of_a_removed_member_go_last => FilesOrphaned;
 
     owners::a_restored_outbox_gets_its_owner_back => OutboxWithoutOwner;
     owners::an_outbox_gets_a_list_and_a_usable_relay => OutboxWithoutRelay, OutboxWithoutRelay;

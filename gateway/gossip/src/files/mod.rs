@@ -3,6 +3,7 @@
 //! They have their own ALPN, so events never queue behind them, and older versions count no violation.
 
 mod holdings;
+mod pacer;
 
 use std::{
     collections::HashMap,
@@ -45,6 +46,7 @@ use crate::{
     private::{self, PrivateTopic, PrivateTopicRegistry},
     sync::PeerLimiter,
 };
+use pacer::{BURST_BYTES, Pacer};
 
 pub const FILES_ALPN: &[u8] = b"/nostr-gateway/files/1";
 
@@ -147,6 +149,7 @@ impl FileTransfers {
             connection.close(CLOSE_TOO_MANY, b"busy");
             return;
         };
+        let pacer = Mutex::new(Pacer::new());
         let mut in_flight = FuturesUnordered::new();
         while !self.reputation.is_banned(&peer) {
             tokio::select! {
@@ -154,15 +157,21 @@ impl FileTransfers {
                 () = sleep(IDLE_TIMEOUT), if in_flight.is_empty() => break,
                 stream = connection.accept_bi() => {
                     let Ok((send, receive)) = stream else { break };
-                    in_flight.push(self.serve(connection, send, receive));
+                    in_flight.push(self.serve(connection, &pacer, send, receive));
                 }
             }
         }
         connection.close(0_u32.into(), b"done");
     }
 
-    async fn serve(&self, connection: &Connection, mut send: SendStream, mut receive: RecvStream) {
-        if let Err(error) = self.respond(connection, &mut send, &mut receive).await {
+    async fn serve(
+        &self,
+        connection: &Connection,
+        pacer: &Mutex<Pacer>,
+        mut send: SendStream,
+        mut receive: RecvStream,
+    ) {
+        if let Err(error) = self.respond(connection, pacer, &mut send, &mut receive).await {
             tracing::debug!(%error, peer = %connection.remote_id().fmt_short(), "file not sent");
             let _ = send.reset(UNKNOWN);
         }
@@ -171,6 +180,7 @@ impl FileTransfers {
     async fn respond(
         &self,
         connection: &Connection,
+        pacer: &Mutex<Pacer>,
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> io::Result<()> {
@@ -197,7 +207,17 @@ impl FileTransfers {
         let mut chunk = Bytes::copy_from_slice(&size.to_be_bytes());
         while !chunk.is_empty() {
             self.check(&topic, peer, PrivateTopic::is_confirmed)?;
-            timeout(CHUNK_TIMEOUT, send.write_all(&chunk)).await?.map_err(io::Error::other)?;
+            let paced = async {
+                for burst in chunk.chunks(BURST_BYTES) {
+                    let delay = pacer.lock().delay(connection, burst.len());
+                    if !delay.is_zero() {
+                        sleep(delay).await;
+                    }
+                    send.write_all(burst).await.map_err(io::Error::other)?;
+                }
+                Ok::<_, io::Error>(())
+            };
+            timeout(CHUNK_TIMEOUT, paced).await??;
             chunk = read_chunk(&mut file, &mut remaining).await?;
         }
         send.finish().map_err(io::Error::other)?;

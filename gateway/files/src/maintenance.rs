@@ -1,8 +1,11 @@
 //! Applies the rule to the files whose facts have changed, and deletes or evicts what must go.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use nostr_gateway_pipeline::files::{FileChange, FileFacts, FileHash, NoteState};
+use nostr_gateway_pipeline::files::{FileChange, FileFacts, FileHash, NoteState, TopicFile};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::MutexGuard,
@@ -10,9 +13,9 @@ use tokio::{
 };
 
 use crate::{
-    FileError, Files,
+    FileError, FileServices, Files,
     catalog::Entry,
-    rule::{Reason, Rule},
+    rule::{Members, Reason, Rule},
 };
 
 const PAGE: usize = 500;
@@ -35,7 +38,14 @@ pub struct Maintenance {
 
 impl Files {
     pub(crate) fn rule(&self) -> Rule {
-        Rule { owners: self.services.owners.all(), removed: self.services.private.removed() }
+        let FileServices { owners, private, peers, .. } = &self.services;
+        let mut members = BTreeMap::new();
+        for topic in private.names().into_iter().filter(|topic| private.is_joined(topic)) {
+            let others = peers.members(&topic, true).into_iter().collect();
+            let has_removals = private.has_removed_members(&topic);
+            members.insert(topic, Members { others, has_removals });
+        }
+        Rule { owners: owners.all(), members }
     }
 
     pub(crate) async fn maintain(&self) {
@@ -111,35 +121,57 @@ impl Files {
         let now = unix_now();
         let mut changes = Vec::new();
         let mut unwanted = Vec::new();
-        for ((&hash, facts), mut size) in hashes.iter().zip(all_facts).zip(sizes) {
+        let mut unlisted = 0;
+        for ((&hash, mut facts), size) in hashes.iter().zip(all_facts).zip(sizes) {
+            if size.is_some() && !is_listed(&facts) {
+                self.adopt(rule, hash, &mut facts).await;
+            }
             let verdict = rule.apply(&facts, now);
+            let is_admitted = verdict.as_ref().is_some_and(|verdict| verdict.is_admitted);
             if has_stale_rows(&facts) {
                 changes.push(FileChange::Pruned(hash));
             }
-            if !verdict.as_ref().is_some_and(|verdict| verdict.is_admitted) {
-                // Otherwise it is only about to be fetched, and its partial download stays.
-                if verdict.is_none() || size.is_some() || !facts.entered.is_empty() {
+            if is_listed(&facts) {
+                if !is_admitted {
                     unwanted.push(hash);
-                }
-                if !facts.uploads.is_empty() {
                     changes.push(FileChange::Dropped(hash));
                 }
-                size = None;
+            } else if size.is_some() {
+                // It stays, because this may be the wrong database.
+                unlisted += 1;
+            } else if verdict.is_none() {
+                // It may have a partial download.
+                unwanted.push(hash);
             }
+            let size = if is_admitted { size } else { None };
             self.catalog.lock().set(hash, verdict.map(|verdict| Entry { verdict, size }));
         }
-        // Neither may stop the work on other files, least of all on a full disk. The next start repeats them.
+        if unlisted > 0 {
+            tracing::warn!(
+                files = unlisted,
+                "the database does not list some files; they are neither served nor deleted"
+            );
+        }
+        // A failure must not stop the work on other files, least of all on a full disk. The next start repeats it.
         if !unwanted.is_empty()
             && let Err(error) = self.disk.remove(unwanted).await
         {
             tracing::warn!(%error, "cannot delete a file");
-        }
-        if !changes.is_empty()
+        } else if !changes.is_empty()
             && let Err(error) = store.change_files(changes).await
         {
             tracing::debug!(%error, "cannot delete the rows of files");
         }
         Ok(())
+    }
+
+    async fn adopt(&self, rule: &Rule, hash: FileHash, facts: &mut FileFacts) {
+        for topic in Vec::from_iter(rule.adopting_topics(facts).into_iter().cloned()) {
+            let entered = FileChange::Delivered(TopicFile { topic: topic.clone(), hash }, None);
+            if self.services.store.change_files(vec![entered]).await.is_ok() {
+                facts.entered.push((topic, None));
+            }
+        }
     }
 
     async fn evict(&self, work: &mut Maintenance) -> Result<(), FileError> {
@@ -161,6 +193,11 @@ impl Files {
             self.catalog.lock().evicted(hash);
         }
     }
+}
+
+/// Whether the database knows how the file came here.
+fn is_listed(facts: &FileFacts) -> bool {
+    !facts.uploads.is_empty() || !facts.entered.is_empty()
 }
 
 /// Whether a note has ended, or the file is in a topic without a note.

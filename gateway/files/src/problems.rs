@@ -94,7 +94,7 @@ impl Files {
         }
         let problem = |consequence: &str| {
             let effect = format!(
-                "since a member was removed, no member is known to keep {} here, and {consequence}",
+                "this gateway has {} of removed members, or without another keeper, and {consequence}",
                 files(orphans.files)
             );
             let enough = 2 * (max.max(orphans.cost) + self.config.max_file_bytes);

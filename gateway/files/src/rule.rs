@@ -23,7 +23,7 @@ const EXPECTED_INTERVAL_S: u64 = 60;
 pub enum Reason {
     /// Only the notes of other members name it.
     Copy,
-    /// The same, but the member that kept it may have been removed.
+    /// The same, but the gateway that kept it may no longer be a member.
     Orphan,
     /// A client has published a note here that names it.
     Published,
@@ -76,8 +76,16 @@ pub struct Place {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule {
     pub owners: Arc<BTreeSet<PublicKey>>,
-    /// The removed members of each topic that has any.
-    pub removed: BTreeMap<TopicName, BTreeSet<PeerId>>,
+    /// Of each joined topic.
+    pub members: BTreeMap<TopicName, Members>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Members {
+    /// Without this gateway. So a file is an orphan if others rely on it, and it has lost its own reason in a move.
+    pub others: BTreeSet<PeerId>,
+    /// A gateway that has joined later does not know of a removal.
+    pub has_removals: bool,
 }
 
 impl Rule {
@@ -135,12 +143,19 @@ impl Rule {
 
     /// The reason for another member's file. Without a known keeper, any removed member may have been the one.
     pub fn reason_of_copy(&self, topic: &TopicName, keeper: Option<PeerId>) -> Reason {
-        match self.removed.get(topic) {
-            Some(removed) if keeper.is_none_or(|keeper| removed.contains(&keeper)) => {
-                Reason::Orphan
-            }
-            _ => Reason::Copy,
-        }
+        let is_orphan = self.members.get(topic).is_some_and(|members| match keeper {
+            Some(keeper) => !members.others.contains(&keeper),
+            None => members.has_removals,
+        });
+        if is_orphan { Reason::Orphan } else { Reason::Copy }
+    }
+
+    /// The topics that a file enters if it is on the disk, and the database has lost how it came there.
+    pub fn adopting_topics<'a>(&self, facts: &'a FileFacts) -> BTreeSet<&'a TopicName> {
+        let is_of_owner = |note: &&FileNote| {
+            note.state == NoteState::Stored && self.owners.contains(&note.author)
+        };
+        facts.notes.iter().filter(is_of_owner).map(|note| &note.topic).collect()
     }
 }
 

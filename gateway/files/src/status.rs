@@ -5,10 +5,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use nostr_gateway_pipeline::{
     PeerId, StoreError,
-    files::{FileHash, Holding, MAX_HOLDINGS},
+    files::{FileHash, Holding, MAX_HOLDINGS, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use schemars::JsonSchema;
@@ -25,6 +25,8 @@ use crate::{
 
 /// Neighbors that have just got a note need a moment for its files.
 const NEIGHBOR_DELAY: Duration = Duration::from_secs(2);
+/// Files that one comparison verifies, because a member has reported another size.
+const MAX_DISPUTED: usize = 32;
 
 /// The files on the disk, and their limits.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -149,21 +151,25 @@ impl Files {
 
     /// Asks the neighbors, or all members, about the files that depend on this gateway: its own, and orphans.
     pub async fn copies_in_topic(&self, topic: &TopicName, asks_all: bool) -> Copies {
-        let mut files = Vec::new();
-        for (hash, entry) in self.catalog.lock().entries() {
-            if entry.size.is_some()
-                && entry.reason() != Reason::Copy
-                && entry.place(topic).is_some()
-            {
-                files.push(Local::of(hash, entry));
-            }
-        }
-        let copies = self.copies(topic, &files, asks_all).await;
+        let copies = self.copies(topic, &self.dependent_files(topic), asks_all).await;
         if copies.only_here == 0 || self.services.peers.members(topic, false).is_empty() {
             return copies;
         }
         sleep(NEIGHBOR_DELAY).await;
-        self.copies(topic, &files, asks_all).await
+        self.copies(topic, &self.dependent_files(topic), asks_all).await
+    }
+
+    fn dependent_files(&self, topic: &TopicName) -> Vec<Local> {
+        let mut files = Vec::new();
+        for (hash, entry) in self.catalog.lock().entries() {
+            let Some(place) = entry.place(topic) else { continue };
+            let is_of_other_topic =
+                !place.has_entered && entry.verdict.places.iter().any(|other| other.has_entered);
+            if entry.size.is_some() && entry.reason() != Reason::Copy && !is_of_other_topic {
+                files.push(Local::of(hash, entry));
+            }
+        }
+        files
     }
 
     /// Counts the files of a note that no neighbor has. Those that may be on other servers do not count.
@@ -188,22 +194,32 @@ impl Files {
     async fn copies(&self, topic: &TopicName, files: &[Local], asks_all: bool) -> Copies {
         let hashes = Vec::from_iter(files.iter().map(|file| file.hash));
         let mut answers = stream::iter(self.services.peers.members(topic, asks_all))
-            .map(|peer| self.all_holdings(peer, topic, &hashes))
+            .map(|peer| self.all_holdings(peer, topic, &hashes).map(move |all| (peer, all)))
             .buffer_unordered(MAX_QUERIES);
         let mut only_here = BTreeSet::from_iter(&hashes);
         let mut at_risk = only_here.clone();
+        let mut disputed = BTreeMap::new();
         while !at_risk.is_empty()
-            && let Some(holdings) = answers.next().await
+            && let Some((peer, holdings)) = answers.next().await
         {
             for (file, holding) in files.iter().zip(holdings) {
-                if let Some(holding) = holding
-                    && file.size.is_none_or(|size| size == holding.size)
-                {
-                    only_here.remove(&file.hash);
-                    if holding.is_kept || !file.is_own {
-                        at_risk.remove(&file.hash);
-                    }
+                let Some(holding) = holding else { continue };
+                if file.size.is_some_and(|size| size != holding.size) {
+                    disputed.insert(file.hash, peer);
+                    continue;
                 }
+                only_here.remove(&file.hash);
+                if holding.is_kept || !file.is_own {
+                    at_risk.remove(&file.hash);
+                }
+            }
+        }
+        drop(answers);
+        // One of the two copies is cut short. Each side finds that when its copy is opened, and fetches it again.
+        for (hash, peer) in disputed.into_iter().take(MAX_DISPUTED) {
+            if self.open_verified(&hash).await.is_some() {
+                let file = TopicFile { topic: topic.clone(), hash };
+                let _ = self.services.peers.request(peer, &file, 0).await;
             }
         }
         Copies {

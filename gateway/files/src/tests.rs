@@ -14,13 +14,13 @@ use tokio::time::{Duration, Instant};
 use crate::{
     catalog::{Catalog, Entry, MAX_MISSING},
     config::FilesConfig,
-    rule::{Rank, Reason, Rule},
+    rule::{Members, Rank, Reason, Rule},
     wanted::{Obstacle, Offer, Wanted},
 };
 
 const DAY: u64 = 86_400;
 const FILES: u8 = 12;
-const LIMIT: u64 = 30_000;
+const LIMIT: u64 = 16_000;
 /// Of the keys 0 to 2.
 const GUEST: u8 = 2;
 
@@ -88,7 +88,7 @@ impl Life {
                 self.has_entered = true;
             }
         }
-        self.has_entered &= self.live_notes().next().is_some();
+        self.has_entered &= self.live_notes().count() > 0;
     }
 
     /// What the store would have.
@@ -120,14 +120,16 @@ impl Life {
 
     /// The table in `docs/spec/files.md`.
     fn reason(&self, rule: &Rule, now: u64) -> Option<Reason> {
-        let mut removed = rule.removed.values().flatten();
+        let lacks_keeper = rule.members.values().any(|members| {
+            self.keeper.map_or(members.has_removals, |keeper| !members.others.contains(&keeper))
+        });
         if self.live_notes().any(|note| rule.owners.contains(&note.author)) {
             Some(Reason::Owner)
         } else if self.is_upload(now) {
             Some(Reason::Uploaded)
         } else if self.live_notes().any(|note| note.is_local) {
             Some(Reason::Published)
-        } else if self.has_entered && removed.any(|peer| self.keeper.unwrap_or(*peer) == *peer) {
+        } else if self.has_entered && lacks_keeper {
             Some(Reason::Orphan)
         } else {
             self.live_notes().next().map(|_| Reason::Copy)
@@ -196,7 +198,11 @@ impl World {
                     self.rule.owners = BTreeSet::from([PublicKey([0; 32])]).into();
                 }
                 if random.random() {
-                    self.rule.removed.insert(topic(), [PeerId([key; 32])].into());
+                    let members = Members {
+                        others: [PeerId([key; 32])].into(),
+                        has_removals: random.random(),
+                    };
+                    self.rule.members.insert(topic(), members);
                 }
                 return (0..FILES).collect();
             }

@@ -55,12 +55,14 @@ impl Transfers {
 }
 
 impl Files {
-    /// Fetches a file for a client, whether or not there is room to keep it.
-    pub(crate) async fn fetch_now(&self, file: &TopicFile) {
+    /// Fetches a file for a client, whether or not there is room to keep it. Fails only if the cause is here.
+    pub(crate) async fn fetch_now(&self, file: &TopicFile) -> Result<(), FileError> {
         let batch = Batch { topic: file.topic.clone(), hashes: vec![file.hash], asks_all: true };
-        if let Some(offer) = self.ask(&batch).await.pop().flatten() {
-            // The caller sees the result when it opens the file.
-            let _ = self.transfer(file, &offer).await;
+        let Some(offer) = self.ask(&batch).await.pop().flatten() else { return Ok(()) };
+        match self.transfer(file, &offer).await {
+            Err(Obstacle::TooLarge) => Err(FileError::TooLarge(self.config.max_file_bytes)),
+            Err(Obstacle::DiskFull) => Err(FileError::DiskFull),
+            _ => Ok(()),
         }
     }
 

@@ -139,12 +139,8 @@ impl PrivateTopics {
         }
     }
 
-    /// The removed members of each joined topic that has any.
-    pub fn removed(&self) -> BTreeMap<TopicName, BTreeSet<PeerId>> {
-        let list = self.list();
-        let topics =
-            list.topics.iter().filter(|(_, topic)| topic.is_joined && !topic.removed.is_empty());
-        topics.map(|(name, topic)| (name.clone(), topic.removed.clone())).collect()
+    pub fn has_removed_members(&self, name: &TopicName) -> bool {
+        self.has(name, |topic| !topic.removed.is_empty())
     }
 
     /// Whether a member that may have been removed has delivered the event.

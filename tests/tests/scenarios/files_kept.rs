@@ -168,3 +168,39 @@ async fn a_damaged_file_is_replaced_before_it_is_served() {
     }
     assert_eq!(fs::read_dir(at.data_dir().join("files/damaged")).unwrap().count(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_synchronization_replaces_a_cut_file_on_either_side() {
+    let at = home(None).await;
+    let member = friend(&at, "member").await;
+    let file = File::picture("a");
+    file.share(&at, &Keys::generate(), "den").await;
+    file.wait_until_served(&member, &[]).await;
+    for side in [&at, &member] {
+        fs::write(file.path(side), &file.body[..500]).unwrap();
+        synchronized_files(&at).await;
+        synchronized_files(side).await;
+        assert_eq!(fs::read(file.path(side)).unwrap().len(), file.body.len());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_outlast_a_lost_database_and_return_with_an_owners_note() {
+    let mut at = home(None).await;
+    let owner = Keys::generate();
+    at.add_owner(&owner).await;
+    let backup = at.config_file().with_file_name("backup").display().to_string();
+    run(&at, &format!("backup {backup}")).await;
+    let [own, other] = ["a", "b"].map(File::picture);
+    let notes =
+        [other.share(&at, &Keys::generate(), "den").await, own.share(&at, &owner, "den").await];
+    at.interrupt().await;
+    fs::write(at.data_dir().join("gateway.db"), [7; 8_192]).unwrap();
+    run(&at, &format!("restore {backup} --force")).await;
+    let at = at.restart().await;
+    assert_eq!(own_files(&at).await, 0);
+    publish(&at, &notes).await;
+    own.wait_until_served(&at, &[]).await;
+    other.assert_unknown(&at, &[]).await;
+    assert!(other.path(&at).exists());
+}

@@ -13,7 +13,13 @@ use tokio::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::{Answer, Refusal, file_type::FileType, header, text, token::Token, with};
+use super::{
+    Answer, Refusal,
+    file_type::{FileType, ending_of},
+    header, text,
+    token::Token,
+    with,
+};
 use crate::{Files, disk::CHUNK_BYTES};
 
 /// A browser's player loads the file again, and has the right to do so only in the gateway's origin. Scripts stay off.
@@ -43,7 +49,7 @@ impl Files {
     ) -> Result<Answer, Refusal> {
         let mut file = self.readable(hash, request, client).await?.ok_or_else(Refusal::unknown)?;
         let size = file.metadata().await?.len();
-        let claimed = mime_guess::from_path(request.uri.path()).first_raw();
+        let claimed = ending_of(request.uri.path());
         let file_type = FileType::read(&mut file, claimed).await?;
         let part = requested_range(request, size);
         if part.as_ref().is_some_and(Range::is_empty) {
@@ -102,7 +108,12 @@ impl Files {
         }
         for (topic, _) in topics {
             let wanted = TopicFile { topic, hash };
-            self.fetch_now(&wanted).await;
+            if let Err(error) = self.fetch_now(&wanted).await {
+                return Err(Refusal(
+                    StatusCode::NOT_FOUND,
+                    format!("a member has it, but {error}"),
+                ));
+            }
             if self.has_entered(&wanted).await
                 && let Some(file) = self.open_for(&hash, request).await
             {

@@ -10,10 +10,32 @@ const SNIFFED_BYTES: u64 = 32 << 10;
 const UNKNOWN: FileType = FileType { media_type: "application/octet-stream", ending: "bin" };
 /// What `infer` counts as archives, although opening it runs or installs something.
 const RUNNABLE: [&str; 7] = ["cab", "crx", "deb", "msi", "ps", "rpm", "swf"];
-/// Harmless formats that their first bytes do not show, so that the client's word counts.
-const TEXTS: [&str; 9] = ["txt", "csv", "tsv", "md", "json", "ics", "vcf", "gpx", "vtt"];
-const DOCUMENTS: [&str; 10] =
-    ["doc", "xls", "ppt", "docx", "xlsx", "pptx", "odt", "ods", "odp", "epub"];
+
+// Harmless formats that their first bytes do not tell apart, so that the client's word counts.
+const TEXTS: &str = "txt csv tsv md json ics vcf gpx vtt";
+const UNRECOGNIZED: &str = "mp3 aac aiff aif webm mts raf rw2 orf";
+const IN_ZIP: &str =
+    "docx xlsx pptx docm xlsm pptm dotx xltx ppsx odt ods odp odg epub pages numbers key";
+const IN_OLE: &str = "doc xls ppt";
+const IN_MP4: &str = "mp4 m4a m4b 3gp cr3 heic heics";
+const IN_TIFF: &str = "tif tiff dng nef arw";
+
+/// The ending of a name like `HASH.jpg`.
+pub fn ending_of(name: &str) -> Option<&str> {
+    name.rsplit_once('.').map(|(_, ending)| ending)
+}
+
+/// The name under which browsers play a format, where the libraries have another.
+fn playable_name(ending: &str) -> Option<&'static str> {
+    match ending {
+        "m4a" | "m4b" => Some("audio/mp4"),
+        "m4v" | "mov" => Some("video/mp4"),
+        "opus" => Some("audio/ogg"),
+        "flac" => Some("audio/flac"),
+        "wav" => Some("audio/wav"),
+        _ => None,
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileType {
@@ -22,7 +44,7 @@ pub struct FileType {
 }
 
 impl FileType {
-    /// `claimed` is the media type that a client has named.
+    /// `claimed` is the media type or the ending that a client has named.
     pub async fn read(file: &mut File, claimed: Option<&str>) -> io::Result<Self> {
         let mut start = Vec::new();
         file.take(SNIFFED_BYTES).read_to_end(&mut start).await?;
@@ -31,24 +53,30 @@ impl FileType {
 
     fn of(start: &[u8], claimed: &str) -> Self {
         let sniffed = Self::sniff(start);
-        let refined = match sniffed.ending {
-            "zip" | "doc" => Self::claimed(claimed, &DOCUMENTS),
-            "bin" => Self::claimed(claimed, &TEXTS),
+        let choices: &[&str] = match sniffed.ending {
+            "zip" | "docx" | "xlsx" | "pptx" => &[IN_ZIP],
+            "doc" => &[IN_OLE],
+            "mp4" => &[IN_MP4],
+            "tif" => &[IN_TIFF],
+            "ogg" => &["ogv"],
+            "webm" => &["weba"],
+            "bin" if start.contains(&0) && infer::get(start).is_none() => &[TEXTS, UNRECOGNIZED],
+            "bin" => &[TEXTS],
             // A text can begin with their short signatures, like "BM".
-            "bmp" | "mp3" if !start.contains(&0) => Self::claimed(claimed, &TEXTS),
-            _ => None,
+            "bmp" | "mp3" if !start.contains(&0) => &[TEXTS],
+            "mp3" => &["flac aac"],
+            _ => &[],
         };
-        refined.unwrap_or(sniffed)
+        let mut endings = choices.iter().flat_map(|list| list.split(' '));
+        endings.find(|ending| is_claimed(ending, claimed)).map_or(sniffed, Self::of_ending)
     }
 
     fn sniff(start: &[u8]) -> Self {
         let Some(found) = infer::get(start) else {
             // Cameras and phones use more brands of MP4 than `infer` lists.
             return match start.get(4..11) {
-                Some(b"ftyphei") => Self { media_type: "image/heic", ending: "heic" },
-                Some([b'f', b't', b'y', b'p', ..]) => {
-                    Self { media_type: "video/mp4", ending: "mp4" }
-                }
+                Some(b"ftyphei") => Self::of_ending("heic"),
+                Some([b'f', b't', b'y', b'p', ..]) => Self::of_ending("mp4"),
                 _ => UNKNOWN,
             };
         };
@@ -58,32 +86,16 @@ impl FileType {
         {
             return UNKNOWN;
         }
-        // The names under which browsers play them.
-        let (media_type, ending) = match ending {
-            "heif" => ("image/heic", "heic"),
-            "m4a" => ("audio/mp4", ending),
-            "m4v" | "mov" if start.get(4..8) == Some(b"ftyp") => ("video/mp4", ending),
-            "opus" => ("audio/ogg", ending),
-            "flac" => ("audio/flac", ending),
-            "wav" => ("audio/wav", ending),
-            _ => (found.mime_type(), ending),
-        };
-        Self { media_type, ending }
+        if ending == "heif" {
+            return Self::of_ending("heic");
+        }
+        Self { media_type: playable_name(ending).unwrap_or(found.mime_type()), ending }
     }
 
-    /// The first of these endings that belongs to the claimed type.
-    fn claimed(claimed: &str, endings: &[&'static str]) -> Option<Self> {
-        // Many types have an older name with "x-".
-        let normal = |name: &str| name.trim().to_ascii_lowercase().replace("/x-", "/");
-        let claimed = normal(claimed.split(';').next()?);
-        endings.iter().find_map(|ending| {
-            let media_type =
-                mime_guess::from_ext(ending).iter_raw().find(|name| normal(name) == claimed)?;
-            // Browsers run the scripts in any kind of XML.
-            let media_type =
-                if media_type.ends_with("xml") { UNKNOWN.media_type } else { media_type };
-            Some(Self { media_type, ending })
-        })
+    fn of_ending(ending: &'static str) -> Self {
+        // Browsers run the scripts in any kind of XML.
+        let usual = mime_guess::from_ext(ending).first_raw().filter(|name| !name.ends_with("xml"));
+        Self { media_type: playable_name(ending).or(usual).unwrap_or(UNKNOWN.media_type), ending }
     }
 
     pub fn is_playable(self) -> bool {
@@ -94,6 +106,14 @@ impl FileType {
     pub fn is_media(self) -> bool {
         self.is_playable() || self.media_type.starts_with("image/")
     }
+}
+
+fn is_claimed(ending: &str, claimed: &str) -> bool {
+    // Many types have an older name with "x-".
+    let normal = |name: &str| name.trim().to_ascii_lowercase().replace("/x-", "/");
+    let claimed = normal(claimed.split(';').next().unwrap_or_default());
+    let mut types = mime_guess::from_ext(ending).iter_raw().chain(playable_name(ending));
+    claimed == ending || claimed != UNKNOWN.media_type && types.any(|name| normal(name) == claimed)
 }
 
 #[cfg(test)]
@@ -113,6 +133,12 @@ mod tests {
         (b"\0\0\0\x14ftypXAVC", "", "mp4", true),
         (b"\xff\xfb\x90\x64", "", "mp3", true),
         (b"RIFF\0\x02\0\0WAVEfmt ", "", "wav", true),
+        (b"\0\0\0\x14ftypmp42", "audio/mp4", "m4a", true),
+        (b"\xff\xe3\x18\xc4\0", "audio/mpeg", "mp3", true),
+        (b"MM\0*", "NEF", "nef", true),
+        (b"PK\x03\x04", "pages", "pages", false),
+        (b"PK\x03\x04", "apk", "zip", false),
+        (b"<script>\0", "mp3", "bin", false),
         (b"%PDF-1.7\n", "text/plain", "pdf", false),
         (b"PK\x03\x04", "application/zip", "zip", false),
         (b"PK\x03\x04", "application/java-archive", "zip", false),

@@ -11,7 +11,13 @@ use serde_json::{Value, json};
 use tokio::{fs::File, time::timeout};
 use tokio_util::io::StreamReader;
 
-use super::{Answer, Refusal, file_type::FileType, header, text, token::Token, with};
+use super::{
+    Answer, Refusal,
+    file_type::{FileType, ending_of},
+    header, text,
+    token::Token,
+    with,
+};
 use crate::{FileError, Files, catalog::cost, disk::Disk};
 
 const MAX_MIRROR_BYTES: usize = 8 << 10;
@@ -89,8 +95,9 @@ impl Files {
         self.check_size(&uploader, Some(hash), size).await?;
         let claim = uploader.claim(hash)?;
         work.changed.insert(hash);
-        self.disk.keep(partial.to_path_buf(), hash).await?;
+        // In this order, a crash leaves no file that the database does not list.
         store.change_files(vec![claim]).await?;
+        self.disk.keep(partial.to_path_buf(), hash).await?;
         Ok(answer)
     }
 
@@ -122,9 +129,9 @@ impl Files {
         if !self.has_file_of(uploader.token.key, hash, client).await? {
             return Err(unknown());
         }
+        let claimed = ending_of(&name).or(header(headers, "x-content-type"));
         let file = self.open_verified(&hash).await.ok_or_else(unknown)?;
-        let answer =
-            descriptor(file, &hash, mime_guess::from_path(name).first_raw(), client).await?;
+        let answer = descriptor(file, &hash, claimed, client).await?;
 
         let mut work = self.settle().await?;
         let size =

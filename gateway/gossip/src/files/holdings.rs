@@ -44,7 +44,7 @@ impl FileTransfers {
             let _ = send.write_all(hashes.as_flattened()).await;
             let mut answers = Vec::new();
             for _ in hashes {
-                answers.push(self.read_holding(&mut receive, peer).await?);
+                answers.push(read_holding(&mut receive, peer).await?);
             }
             Ok::<_, io::Error>(answers)
         });
@@ -60,30 +60,6 @@ impl FileTransfers {
             answers.push(size.map(|size| Holding { size, is_kept: false, keeper: None }));
         }
         Ok(answers)
-    }
-
-    async fn read_holding(
-        &self,
-        receive: &mut RecvStream,
-        peer: PeerId,
-    ) -> io::Result<Option<Holding>> {
-        let state = receive.read_u8().await?;
-        if state == ABSENT {
-            return Ok(None);
-        }
-        let size = receive.read_u64().await?;
-        let keeper = match state {
-            COPY => None,
-            COPY_WITH_KEEPER => {
-                let mut id = [0; 32];
-                receive.read_exact(&mut id).await.map_err(io::Error::other)?;
-                // This gateway knows better what it keeps.
-                Some(PeerId(id)).filter(|keeper| keeper.0 != self.topics.me().0)
-            }
-            KEPT => Some(peer),
-            _ => return Err(ErrorKind::InvalidData.into()),
-        };
-        Ok(Some(Holding { size, is_kept: state == KEPT, keeper }))
     }
 
     pub(super) async fn answer_query(
@@ -122,4 +98,23 @@ fn encode(holding: Option<Holding>, answer: &mut Vec<u8>) {
     answer.push(state);
     answer.extend(size.to_be_bytes());
     answer.extend(id);
+}
+
+async fn read_holding(receive: &mut RecvStream, peer: PeerId) -> io::Result<Option<Holding>> {
+    let state = receive.read_u8().await?;
+    if state == ABSENT {
+        return Ok(None);
+    }
+    let size = receive.read_u64().await?;
+    let keeper = match state {
+        COPY => None,
+        COPY_WITH_KEEPER => {
+            let mut id = [0; 32];
+            receive.read_exact(&mut id).await.map_err(io::Error::other)?;
+            Some(PeerId(id))
+        }
+        KEPT => Some(peer),
+        _ => return Err(ErrorKind::InvalidData.into()),
+    };
+    Ok(Some(Holding { size, is_kept: state == KEPT, keeper }))
 }

@@ -35,6 +35,9 @@ pub struct Members {
     /// The invites that this command has ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ended_invites: Vec<OpenInvite>,
+    /// After a removal: the files of the topic that are not here, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    missing_files: Option<u64>,
 }
 
 impl Members {
@@ -48,6 +51,7 @@ impl Members {
             list,
             guests: gateway.private.guests(name).iter().map(PublicKey::npub).collect(),
             ended_invites: Vec::new(),
+            missing_files: None,
         })
     }
 
@@ -76,6 +80,8 @@ impl Members {
             Self::wait_for(gateway, &self.name, |list| list.removals.is_empty()).await?;
         if has_removed {
             after.ended_invites = self.list.open_invites;
+            let missing = gateway.running()?.files.in_topic(&self.name).missing;
+            after.missing_files = missing.iter().map(|one| one.files).reduce(u64::saturating_add);
         }
         Ok(after)
     }
@@ -266,7 +272,14 @@ impl Command for TopicRemove {
 
     fn text(&self, reply: &Members) -> String {
         let first = format!("removed {}; all open invites have ended\n", self.member);
-        first + &reply.ended_invites() + &reply.removals()
+        let files = reply.missing_files.map(|count| {
+            format!(
+                "warning: {} not on this gateway, and the removed one may have the last copies; `topic sync` \
+                 shows how many the members still have\n",
+                super::files::files_are(count)
+            )
+        });
+        first + &reply.ended_invites() + &reply.removals() + &files.unwrap_or_default()
     }
 }
 

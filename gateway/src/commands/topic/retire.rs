@@ -132,10 +132,8 @@ impl Command for CanRetire {
             let mut findings = topic.risks();
             if findings.is_empty() {
                 let events = pluralize(topic.events, "event", "events");
-                findings.push(format!(
-                    "{events} and {} safe at other members",
-                    files_are(topic.files.files)
-                ));
+                let files = pluralize(topic.files.files, "file", "files");
+                findings.push(format!("other members keep its {events} and {files}"));
             }
             if topic.is_admin {
                 findings
@@ -149,7 +147,10 @@ impl Command for CanRetire {
             lines.push(format!("{events} here; see `nostr-gateway waiting`"));
         }
         if reply.unposted_files > 0 {
-            lines.push(format!("{} in no note, and so only here", files_are(reply.unposted_files)));
+            lines.push(format!(
+                "{} in no stored note, and so only here",
+                files_are(reply.unposted_files)
+            ));
         }
         lines.push("not checked: direct messages and public events; `nostr-gateway backup` saves everything".to_owned());
         lines.join("\n") + "\n"

@@ -4,7 +4,7 @@ import { fill, h } from "./dom.js";
 import { blobUrl, endingOf, requestFile, safeEnding } from "./files.js";
 import { size } from "./format.js";
 import { signer } from "./relay.js";
-import { aside, bdi, button, messageOf, muted, row, stack } from "./widgets.js";
+import { aside, bdi, button, messageOf, muted, notice, row, stack } from "./widgets.js";
 
 const MAX_FILES = 8;
 
@@ -13,9 +13,9 @@ const drafts = new Map();
 
 /**
  * Uses XMLHttpRequest, because `fetch` reports no progress.
- * @type {(blob: Blob, author: string, progress: (share: number) => void) => Promise<Uploaded>}
+ * @type {(file: Attachment, author: string, progress: (share: number) => void) => Promise<Uploaded>}
  */
-const upload = (blob, author, progress) =>
+const upload = ({ blob, name }, author, progress) =>
 	new Promise((resolve, reject) => {
 		const request = new XMLHttpRequest();
 		request.open("PUT", new URL("upload", base));
@@ -28,18 +28,21 @@ const upload = (blob, author, progress) =>
 			request.response?.sha256
 				? resolve(request.response)
 				: reject(
-						new Error(`The upload was refused: ${request.getResponseHeader("X-Reason") ?? `status ${request.status}`}`),
+						new Error(
+							`The upload of ${name} was refused: ${request.getResponseHeader("X-Reason") ?? `status ${request.status}`}`,
+						),
 					);
 		request.send(blob);
 	});
 
 /**
- * Browsers know the types of few text formats, so the gateway is asked whether the file's own ending is safe.
+ * Browsers know the types of few formats, so the gateway is asked whether the file's own ending is safe.
  * @type {(uploaded: Uploaded, name: string) => Promise<string>}
  */
 async function linkTo({ url, sha256 }, name) {
-	if (!url.endsWith(".bin")) return url;
-	return url.replace(/\.bin$/, safeEnding(await requestFile(sha256 + endingOf(name), "HEAD")));
+	if (url.endsWith(endingOf(name))) return url;
+	const response = await requestFile(sha256 + endingOf(name), "HEAD");
+	return response.ok ? url.slice(0, -endingOf(url).length) + safeEnding(response) : url;
 }
 
 /** @type {(file: Attachment & Uploaded) => string[][]} The name of a picture is left out: it often has the time. */
@@ -78,9 +81,12 @@ export function attachments(place, draft) {
 
 	/** @type {(file: Attachment) => HTMLElement} */
 	const question = (file) =>
-		row(
-			h("p", {}, file.warning, " Members may see where it was made."),
-			button("Attach anyway", () => (delete file.warning, render()), { about: file.name }),
+		notice(
+			"warn",
+			file.warning,
+			" Members may see where it was made. ",
+			button("Attach anyway", () => (delete file.warning, render()), { about: file.name, style: "link" }),
+			" · ",
 			remove(file),
 		);
 
@@ -131,7 +137,7 @@ export function attachments(place, draft) {
 		previews.inert = true;
 		try {
 			for (const file of chosen) {
-				const uploaded = await upload(file.blob, author, (share) => (progress.value = sent.length + share));
+				const uploaded = await upload(file, author, (share) => (progress.value = sent.length + share));
 				sent.push({ ...file, ...uploaded, url: await linkTo(uploaded, file.name) });
 			}
 			const event = await publish(

@@ -2,7 +2,7 @@
 import { base, sessionKey } from "./api.js";
 import { fill, h } from "./dom.js";
 import { cut, size } from "./format.js";
-import { aside, button, dialog } from "./widgets.js";
+import { aside, button, dialog, messageOf } from "./widgets.js";
 
 /** As in the gateway. */
 const MAX_FILES = 32;
@@ -66,10 +66,10 @@ export const endingOf = (name) => /\.\w{1,6}$/.exec(name)?.[0] ?? "";
 /** @type {(response: Response) => string} The gateway's choice, because an author's might run when it is opened. */
 export const safeEnding = ({ headers }) => /(\.\w+)"$/.exec(headers.get("Content-Disposition") ?? "")?.[1] ?? ".bin";
 
-/** @type {(path: string) => Promise<FetchedFile | undefined>} */
+/** @type {(path: string) => Promise<FetchedFile | string | undefined>} A text says why this gateway cannot fetch it. */
 async function fetchFile(path) {
 	const response = await requestFile(path);
-	if (!response.ok) return;
+	if (!response.ok) return response.headers.get("X-Reason")?.match(/^a member has it.*/)?.[0];
 	const type = response.headers.get("Content-Type") ?? "";
 	const found = { type, ending: safeEnding(response), bytes: Number(response.headers.get("Content-Length")) };
 	if (PICTURE_TYPE.test(type) || (PLAYABLE_TYPE.test(type) && found.bytes <= MAX_PRELOADED_BYTES))
@@ -109,7 +109,12 @@ export function fileView({ hash, url = "", alt = "" }, link) {
 			fill(element, PLAYABLE_TYPE.test(type) && [button("Play", play), " "], saveControl(found));
 		} else if (PLAYABLE_TYPE.test(type)) {
 			const attributes = { controls: true, autoplay, preload: "metadata", src: blobUrl(blob, element), onerror };
-			fill(element, h(type.startsWith("video/") ? "video" : "audio", attributes), saveControl(found));
+			const player = h(type.startsWith("video/") ? "video" : "audio", attributes);
+			player.onloadedmetadata = () => {
+				if (player instanceof HTMLVideoElement && player.videoWidth === 0)
+					player.replaceWith(h("audio", attributes), aside("This browser finds only sound in it. "));
+			};
+			fill(element, player, saveControl(found));
 		} else {
 			const attributes = { class: "picture", alt: alt || "Picture in the note", src: blobUrl(blob, element), onerror };
 			const enlarge = () => dialog("Picture", h("img", attributes)).classList.add("enlarged");
@@ -128,13 +133,13 @@ export function fileView({ hash, url = "", alt = "" }, link) {
 		inFlight.add(request);
 		const found = await request;
 		inFlight.delete(request);
-		if (found) present(found);
-		else if (delay) setTimeout(show, delay, later);
+		if (typeof found === "object") present(found);
+		else if (delay && !found) setTimeout(show, delay, later);
 		else
 			fill(
 				element,
 				aside(
-					"No member has delivered this file. ",
+					found ? `${messageOf(found)}. ` : "No member has delivered this file. ",
 					button("Try again", () => show([]), { style: "link" }),
 					" ",
 					link,

@@ -6,8 +6,8 @@ const MAX_PIXELS = 16_000_000;
 const QUALITY = 0.9;
 /** The chunks of a PNG that only describe its pixels, colors and frames. */
 const PNG_CHUNKS = /^(IHDR|PLTE|IDAT|IEND|tRNS|gAMA|cHRM|sRGB|iCCP|cICP|acTL|fcTL|fdAT)$/;
-/** Pictures and videos whose type a system may not know: HEIC, MP4, and the TIFF of raw photos. */
-const CAMERA_FILE = /^(.{4}ftyp|II\*|MM.\*)/s;
+/** The page asks about all other files, because browsers know the types of only some raw photos and videos. */
+const WITHOUT_LOCATION = /^(audio\/|text\/|application\/(pdf|json|rtf|msword|vnd\.(ms-|open|oasis)|.*zip))/;
 
 /**
  * Each returns the parts of a file that stay, and throws if it is malformed. What follows the picture is dropped,
@@ -42,24 +42,29 @@ function filterPng(view) {
 	for (let at = 8; ; ) {
 		const name = text(view, at + 4, 4);
 		const end = at + 12 + view.getUint32(at);
+		if (name === "eXIf" && orientation(view, at + 8) > 1) throw new Error("The picture would be turned.");
 		if (PNG_CHUNKS.test(name)) parts.push(view.buffer.slice(at, end));
 		if (name === "IEND") return parts;
 		at = end;
 	}
 }
 
-/** @type {(view: DataView, tiff: number) => BlobPart[]} A new Exif segment with nothing but the orientation. */
-function orientationOnly(view, tiff) {
+/** @type {(view: DataView, tiff: number) => number} From Exif data; 1 is upright. */
+function orientation(view, tiff) {
 	const isLittleEndian = text(view, tiff, 2) === "II";
 	const directory = tiff + view.getUint32(tiff + 4, isLittleEndian);
 	for (let index = 0; index < view.getUint16(directory, isLittleEndian); index++) {
 		const entry = directory + 2 + 12 * index;
-		if (view.getUint16(entry, isLittleEndian) !== 0x112) continue;
-		const newEntry = [1, 0x12, 0, 3, 0, 0, 0, 1, 0, view.getUint16(entry + 8, isLittleEndian), 0, 0];
-		const newDirectory = Uint8Array.of(0, 1, ...newEntry, 0, 0, 0, 0);
-		return [Uint8Array.of(0xff, 0xe1, 0, 34), "Exif\0\0MM\0*\0\0\0\x08", newDirectory];
+		if (view.getUint16(entry, isLittleEndian) === 0x112) return view.getUint16(entry + 8, isLittleEndian);
 	}
-	return [];
+	return 1;
+}
+
+/** @type {(orientation: number) => BlobPart[]} A JPEG's segment with nothing but the orientation. */
+function exifSegment(orientation) {
+	const entry = [1, 0x12, 0, 3, 0, 0, 0, 1, 0, orientation, 0, 0];
+	const directory = Uint8Array.of(0, 1, ...entry, 0, 0, 0, 0);
+	return [Uint8Array.of(0xff, 0xe1, 0, 34), "Exif\0\0MM\0*\0\0\0\x08", directory];
 }
 
 /** @type {Filter} */
@@ -75,7 +80,7 @@ function filterJpeg(view) {
 		const isMetadata = view.getUint16(at) >= 0xffe0;
 		const name = text(view, at + 4, 5);
 		if (!isMetadata || ["JFIF\0", "ICC_P", "Adobe"].includes(name)) parts.push(view.buffer.slice(at, end));
-		else if (name === "Exif\0") parts.push(...orientationOnly(view, at + 10));
+		else if (name === "Exif\0") parts.push(...exifSegment(orientation(view, at + 10)));
 		at = end;
 	}
 	return [...parts, view.buffer.slice(at, at + 2)];
@@ -123,14 +128,17 @@ async function redrawn(file, bitmap) {
 /** @type {(file: File) => Promise<Attachment>} */
 export async function prepare(file) {
 	const { name, type } = file;
-	const start = text(new DataView(await file.slice(0, 8).arrayBuffer()), 0, 8);
+	const start = text(new DataView(await file.slice(0, 512).arrayBuffer()), 0, 512);
 	const unchanged = { blob: file, name };
 	const warning = `Location data cannot be removed from ${name}.`;
 	const bitmap = /^(audio|video)\//.test(type) ? undefined : await createImageBitmap(file).catch(() => {});
 	if (!bitmap) {
 		if (type.startsWith("image/"))
 			return { ...unchanged, warning: `This browser cannot read ${name}, and so cannot remove its location data.` };
-		return type.startsWith("video/") || CAMERA_FILE.test(start) ? { ...unchanged, warning } : unchanged;
+		const isText = !type.startsWith("video/") && !start.includes("\0");
+		// Phones save their position in voice memos, which are MP4 files.
+		const isMp4 = start.startsWith("ftyp", 4);
+		return (isText || WITHOUT_LOCATION.test(type)) && !isMp4 ? unchanged : { ...unchanged, warning };
 	}
 	try {
 		// A canvas would keep only the first frame of a GIF.

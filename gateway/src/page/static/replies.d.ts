@@ -58,7 +58,7 @@ declare namespace Reply {
 		"banned": RuleLists;
 		"peer_names": Names;
 		"peer_name": PeerName;
-		"topic_sync": { done: Synchronized; lines: SyncProgress[]; total: number };
+		"topic_sync": { done: Synchronized; lines: SyncStep[]; total: number };
 		"owner bring": { done: Brought; lines: SyncCounts[]; total: number };
 		"review_list": { done: ReviewList; lines: HeldEvent[]; total: number };
 		"plugin_apply": { done: Applied; lines: Checked[]; total: number };
@@ -125,9 +125,17 @@ declare namespace Reply {
 		approximate: boolean;
 		at: number;
 		differences: Differences;
+		files: ComparedFiles;
 		in_sync: boolean;
 		not_compared: number;
 		outdated: boolean;
+	};
+	type ComparedFiles = {
+		approximate: boolean;
+		elsewhere: number;
+		missing: Array<MissingFiles>;
+		only_here: number;
+		present: number;
 	};
 	type ConfiguredRelayStatus = {
 		attempts: number;
@@ -432,6 +440,7 @@ declare namespace Reply {
 		is_admin: boolean;
 		is_admitted: boolean;
 		members: Array<MemberStatus>;
+		missing_files?: number | null;
 		name: TopicName;
 		not_accepted: string | null;
 		open_invites: Array<OpenInvite>;
@@ -447,6 +456,10 @@ declare namespace Reply {
 		ok: boolean;
 		result: string;
 		took_ms: number;
+	};
+	type MissingFiles = {
+		files: number;
+		why: Obstacle;
 	};
 	type Moderators = {
 		cannot_write?: Array<PublicKey>;
@@ -487,6 +500,7 @@ declare namespace Reply {
 		why: string;
 		without_home: number;
 	};
+	type Obstacle = "disk_full" | "failed" | "unavailable" | "too_large" | "over_quota" | "no_room" | "pending";
 	type OnFailure = "stop" | "pass";
 	type OpenInvite = {
 		holder: string | null;
@@ -624,7 +638,7 @@ declare namespace Reply {
 		since: number;
 		subject: string;
 	};
-	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
+	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
 	type PublicKey = string;
 	type PublishState = "sending" | "away" | "idle" | "slower" | "paused" | "waiting";
 	type PublishStatus = {
@@ -838,6 +852,22 @@ declare namespace Reply {
 		ranges_done: number;
 		since: number | null;
 	};
+	type SyncStep = {
+		compared: number;
+		failed: number;
+		failed_events: number;
+		fetched: number;
+		files_left?: number | null;
+		finished: boolean;
+		gossip_only: number;
+		needed: number;
+		neighbor: string | null;
+		neighbors_left: number;
+		offered: number;
+		over_budget: number;
+		ranges_done: number;
+		since: number | null;
+	};
 	type Synchronized = {
 		agreement: Agreement;
 		name: TopicName;
@@ -871,6 +901,7 @@ declare namespace Reply {
 	type TopicName = string;
 	type TopicPhase = "starting" | "discovering" | "alone" | "disconnected" | "joined" | "syncing" | "rotating" | "failed";
 	type TopicReach = {
+		files_lacking: number;
 		name: TopicName;
 		neighbors: number;
 		paused?: string | null;
@@ -922,6 +953,7 @@ declare namespace Reply {
 		max_fetched_bytes: number;
 		max_file_bytes: number;
 		max_upload_bytes: number;
+		missing: number;
 		upload_bytes: number;
 		uploads: number;
 	};

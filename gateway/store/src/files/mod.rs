@@ -72,8 +72,9 @@ fn apply(connection: &Connection, change: &FileChange) -> rusqlite::Result<()> {
             execute(connection, sql, (hash, uploader.0))
         }
         FileChange::Delivered(TopicFile { topic, hash }, keeper) => {
-            let sql = "INSERT INTO file_topics SELECT hash, topic, ?3 FROM file_notes WHERE hash = ?1 \
-                       AND topic = ?2 LIMIT 1 ON CONFLICT DO UPDATE SET keeper = coalesce(?3, keeper)";
+            // Also if its note has just been deleted, because only a listed file is cleaned up.
+            let sql = "INSERT INTO file_topics VALUES (?1, ?2, ?3) \
+                       ON CONFLICT DO UPDATE SET keeper = coalesce(?3, keeper)";
             execute(connection, sql, (hash, topic.as_str(), keeper.map(|peer| peer.0)))
         }
         FileChange::Pruned(hash) => {

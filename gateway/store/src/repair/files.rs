@@ -1,4 +1,4 @@
-//! Moves aside the files of private topics that are damaged, or that the next start would delete.
+//! Moves aside the files of private topics that are damaged, or that the new database does not list.
 
 use std::{collections::HashSet, fs, io, path::Path};
 

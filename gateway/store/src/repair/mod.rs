@@ -151,7 +151,6 @@ async fn build(
         edit(&path, move |database| reconcile::run(database, was_migrated)).await?;
     let lost_events =
         stored.map(|stored| stored.saturating_sub(events)).filter(|lost| *lost > 0 || is_log_whole);
-    // Before the new database is in place, because a start after a crash would delete them.
     let (kept, aside) = (edit(&path, files::kept).await?, before.clone());
     let checked = tasks::blocking(move || files::move_aside(&data_dir, &aside, &kept)).await?;
     let (topic_files, moved_files) = checked.map_err(RepairError::Files)?;

@@ -379,7 +379,9 @@ async fn backup_restore_and_repair_verify_files() {
         name
     });
     fs::write(folder.join(&damaged), "other").unwrap();
-    let rows = format!("INSERT INTO file_topics VALUES (x'{sound}', 'a'), (x'{damaged}', 'a')");
+    let rows = format!(
+        "INSERT INTO file_topics (hash, topic) VALUES (x'{sound}', 'a'), (x'{damaged}', 'a')"
+    );
     sql(&dir.path().join("gateway.db"), &rows);
 
     let (file, go_on) = (dir.path().join("backup"), |_: u64, _: u64| ControlFlow::Continue(()));

@@ -20,13 +20,16 @@ impl Merge<'_> {
         if !previous.exists() {
             return Ok(());
         }
-        let Some(rows) = self.read("files", |aside| aside.files(same)) else { return Ok(()) };
+        let rows = self.read("files", |aside| aside.files(same));
+        // Without a readable database, all are linked. The gateway takes those that owners' notes name.
+        let listed = rows.as_ref().map(|rows| rows.hashes());
         fs::create_dir_all(&restored)?;
-        for hash in rows.hashes() {
-            let name = hex::encode(&hash);
-            let from = previous.join(&name);
+        for entry in fs::read_dir(&previous).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Some(hash) = hex::decode(&name) else { continue };
+            let from = entry.path();
             let to = restored.join(&name);
-            if from.exists()
+            if listed.as_ref().is_none_or(|listed| listed.contains(&hash))
                 && !to.exists()
                 && let Err(error) = fs::hard_link(&from, &to).or_else(|_| copy(&from, &to))
             {
@@ -34,7 +37,10 @@ impl Merge<'_> {
             }
         }
         files::flush_folder(&restored)?;
-        Ok(self.core.store.keep_files(rows).await?)
+        if let Some(rows) = rows {
+            self.core.store.keep_files(rows).await?;
+        }
+        Ok(())
     }
 
     /// Submits the requests to delete and to vanish. Of those in a budget, only the ones with a target here.

@@ -72,7 +72,7 @@ pub struct Place {
     pub has_web_link: bool,
 }
 
-/// The people on whom the rule depends.
+/// The inputs of the rule that are the same for all files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule {
     pub owners: Arc<BTreeSet<PublicKey>>,

@@ -8,14 +8,14 @@ use iroh::{TransportAddr, endpoint::Connection};
 use tokio::time::Instant;
 
 /// What is sent at once.
-pub const BURST_BYTES: usize = 16 << 10;
+pub const BURST_BYTES: usize = 8 << 10;
 /// How much the queue may add to the round-trip time.
-const TARGET_DELAY: Duration = Duration::from_millis(20);
+const TARGET_DELAY: Duration = Duration::from_millis(15);
 /// Bytes for each round trip. The minimum keeps a transfer going when other traffic fills the queue.
-const MIN_WINDOW: f64 = 32_000.0;
+const MIN_WINDOW: f64 = 24_000.0;
 const MAX_WINDOW: f64 = 4_000_000.0;
 /// The largest share by which the window changes in one round trip.
-const GAIN: f64 = 0.15;
+const GAIN: f64 = 0.1;
 /// Timers are coarse, so a sender may catch up by this much.
 const MAX_LAG: Duration = Duration::from_millis(4);
 
@@ -46,11 +46,14 @@ impl Pacer {
 
     fn delay_at(&mut self, now: Instant, rtt: Duration, bytes: usize) -> Duration {
         self.min_rtt = self.min_rtt.min(rtt);
-        let below_target = 1.0 - (rtt - self.min_rtt).div_duration_f64(TARGET_DELAY);
+        let queued = rtt - self.min_rtt;
+        let below_target = 1.0 - queued.div_duration_f64(TARGET_DELAY);
         self.window += GAIN * below_target.max(-1.0) * bytes as f64;
         self.window = self.window.clamp(MIN_WINDOW, MAX_WINDOW);
         let send_at = self.next_at.max(now - MAX_LAG);
-        self.next_at = send_at + rtt.max(TARGET_DELAY).mul_f64(bytes as f64 / self.window);
+        // On a short path, the first window would otherwise leave before any queue shows.
+        let round_trip = self.min_rtt.max(TARGET_DELAY) + queued;
+        self.next_at = send_at + round_trip.mul_f64(bytes as f64 / self.window);
         send_at - now
     }
 }
@@ -70,7 +73,7 @@ mod tests {
             let mut link_free_at = now;
             // When each acknowledgement arrives, and the round-trip time that it shows.
             let mut acks = vec![(now, distance)];
-            for _ in 0..3_000 {
+            for _ in 0..6_000 {
                 let (_, rtt) = acks.iter().rfind(|(at, _)| *at <= now).unwrap();
                 now += pacer.delay_at(now, *rtt, BURST_BYTES);
                 let queued = link_free_at - now;
@@ -80,7 +83,7 @@ mod tests {
             let late =
                 acks.iter().filter(|(_, rtt)| *rtt > distance + Duration::from_millis(50)).count();
             assert!(late < acks.len() / 100, "{late} late at {megabits} Mbit/s");
-            let used = (burst * 3_000).div_duration_f64(now - started_at);
+            let used = (burst * 6_000).div_duration_f64(now - started_at);
             assert!(used > 0.85, "{used} of {megabits} Mbit/s at {distance:?}");
         }
     }

@@ -128,9 +128,7 @@ impl Files {
             }
             let verdict = rule.apply(&facts, now);
             let is_admitted = verdict.as_ref().is_some_and(|verdict| verdict.is_admitted);
-            if has_stale_rows(&facts) {
-                changes.push(FileChange::Pruned(hash));
-            }
+            changes.extend(stale_rows(hash, &facts));
             if is_listed(&facts) {
                 if !is_admitted {
                     unwanted.push(hash);
@@ -200,8 +198,16 @@ fn is_listed(facts: &FileFacts) -> bool {
     !facts.uploads.is_empty() || !facts.entered.is_empty()
 }
 
-/// Whether a note has ended, or the file is in a topic without a note.
-fn has_stale_rows(FileFacts { notes, entered, .. }: &FileFacts) -> bool {
-    notes.iter().any(|note| note.state == NoteState::Ended)
-        || entered.iter().any(|(topic, _)| notes.iter().all(|note| note.topic != *topic))
+/// Deletes ended notes, and takes the file out of the topics that have no other.
+fn stale_rows(hash: FileHash, FileFacts { notes, entered, .. }: &FileFacts) -> Vec<FileChange> {
+    let mut changes = Vec::new();
+    if notes.iter().any(|note| note.state == NoteState::Ended) {
+        changes.push(FileChange::Pruned(hash));
+    }
+    for (topic, _) in entered {
+        if notes.iter().all(|note| note.topic != *topic || note.state == NoteState::Ended) {
+            changes.push(FileChange::Left(TopicFile { topic: topic.clone(), hash }));
+        }
+    }
+    changes
 }

@@ -65,8 +65,10 @@ pub enum FileChange {
     Withdrawn(FileHash, PublicKey),
     /// A member has delivered the file, so it enters the topic. The peer never evicts it.
     Delivered(TopicFile, Option<PeerId>),
-    /// Deletes the file's ended notes, and takes it out of the topics that have none left.
+    /// Deletes the file's ended notes.
     Pruned(FileHash),
+    /// Takes a file out of a topic, unless a note there names it.
+    Left(TopicFile),
     /// Deletes the uploads of a file that has left the disk.
     Dropped(FileHash),
     /// Saves for how many files of removed members the operator has dismissed the warning.

@@ -77,11 +77,11 @@ fn apply(connection: &Connection, change: &FileChange) -> rusqlite::Result<()> {
                        ON CONFLICT DO UPDATE SET keeper = coalesce(?3, keeper)";
             execute(connection, sql, (hash, topic.as_str(), keeper.map(|peer| peer.0)))
         }
-        FileChange::Pruned(hash) => {
-            facts::delete_ended_notes(connection, hash)?;
-            let sql = "DELETE FROM file_topics WHERE hash = ?1 \
-                       AND topic NOT IN (SELECT topic FROM file_notes WHERE hash = ?1)";
-            execute(connection, sql, [hash])
+        FileChange::Pruned(hash) => facts::delete_ended_notes(connection, hash),
+        FileChange::Left(TopicFile { topic, hash }) => {
+            let sql = "DELETE FROM file_topics WHERE hash = ?1 AND topic = ?2 \
+                       AND NOT EXISTS (SELECT 1 FROM file_notes WHERE hash = ?1 AND topic = ?2)";
+            execute(connection, sql, (hash, topic.as_str()))
         }
         FileChange::Dropped(hash) => {
             execute(connection, "DELETE FROM file_uploads WHERE hash = ?1", [hash])

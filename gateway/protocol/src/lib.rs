@@ -47,6 +47,7 @@ pub mod reason;
 pub mod references;
 pub mod relay_message;
 pub mod relay_url;
+pub mod room;
 pub mod search;
 pub mod search_words;
 pub mod stream_filter;

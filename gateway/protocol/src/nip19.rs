@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use bech32::{Bech32, Checksum, primitives::decode::CheckedHrpstring};
+use bech32::{Bech32, Checksum, Hrp, primitives::decode::CheckedHrpstring};
 use serde_json::Value;
 
 use crate::{EventId, Filter, PublicKey, hex};
@@ -90,6 +90,18 @@ impl Address {
             author: PublicKey(field(&data, 2)?.try_into().ok()?),
             identifier: String::from_utf8(field(&data, 0)?.to_vec()).ok()?,
         })
+    }
+
+    /// Encodes it with a relay hint. `None` if that or the identifier has more than 255 bytes.
+    pub fn naddr(&self, relay: &str) -> Option<String> {
+        let kind = u32::from(self.kind).to_be_bytes();
+        let values = [self.identifier.as_bytes(), relay.as_bytes(), &self.author.0, &kind];
+        let mut data = Vec::new();
+        for (field, value) in (0..).zip(values) {
+            data.extend([field, u8::try_from(value.len()).ok()?]);
+            data.extend(value);
+        }
+        bech32::encode::<Bech32>(Hrp::parse_unchecked("naddr"), &data).ok()
     }
 }
 

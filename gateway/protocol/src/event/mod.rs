@@ -1,6 +1,7 @@
 //! Nostr events (NIP-01): their canonical JSON and their verification.
 
 mod parse;
+mod signer;
 mod verifier;
 
 use std::{fmt, sync::Arc};
@@ -10,6 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::{hex, kinds};
 use parse::Fields;
+pub(crate) use signer::Signer;
 pub use verifier::Verifier;
 
 macro_rules! bytes32 {

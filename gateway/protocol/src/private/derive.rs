@@ -1,7 +1,7 @@
 //! All key derivations of the protocol, by HKDF-SHA256 (RFC 5869).
 //!
 //! There are two secrets. The *epoch secret* changes with every rotation, and is needed to find, join and
-//! read the topic. The *topic key* never changes. It is only used for the tag by which members recognize the
+//! read the topic. The *topic key* never changes. It gives the room's id, and the tag by which members recognize the
 //! topic on a direct stream, even if one of them has missed many epochs. Former members still have the topic
 //! key, so it gives access to nothing: a peer that is not on the newest roster gets the same answer as for an
 //! unknown topic.
@@ -13,6 +13,7 @@ use sha2::Sha256;
 use zeroize::{Zeroize, Zeroizing};
 
 use super::Topic;
+use crate::TopicName;
 
 /// Protocol and version, as part of every derivation and signature.
 pub(super) const PROTOCOL: &[u8] = b"nostr-gateway/private/1";
@@ -114,6 +115,20 @@ pub fn introduction_key(topic: &Topic, key: &TopicKey) -> TopicKey {
     TopicKey(Derivation::new(key.expose()).key("introduction", topic, 0))
 }
 
+pub(crate) fn room_id(topic: &Topic, key: &TopicKey) -> [u8; 8] {
+    let bytes = Derivation::new(key.expose()).key("room id", topic, 0);
+    *bytes.first_chunk().expect("a key has 32 bytes")
+}
+
+/// Derives the key with which a gateway signs the state of a room. The topic need not exist, so it has no admin.
+pub(crate) fn room_key(endpoint_secret: &[u8; 32], name: &TopicName) -> Zeroizing<[u8; 32]> {
+    Derivation::new(endpoint_secret).key(
+        "room key",
+        &Topic { admin: [0; 32], name: name.clone() },
+        0,
+    )
+}
+
 struct Derivation(Hkdf<Sha256>);
 
 impl Derivation {
@@ -142,7 +157,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::TopicName;
 
     fn topic(admin: u8, name: &str) -> Topic {
         Topic { admin: [admin; 32], name: TopicName::new(name).unwrap() }

@@ -113,7 +113,7 @@ pub use policy::{
     PolicyWorker, QueryPolicy, QueryVerb, RotationAnswer, RotationMember, RotationPolicy,
     RotationQuery, VisitPolicy, Withheld, wait_for_decision,
 };
-pub use private_topics::{PrivateTopics, ReadRight, TopicProgress};
+pub use private_topics::{PrivateTopics, ReadRight, Room, TopicProgress};
 pub use remark::Remark;
 pub use review::{PendingReview, ReviewQueue};
 pub use routing::{Routes, Routing};

@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::{Origin, Outcome, Remark};
 
@@ -20,6 +20,7 @@ pub struct Owners(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     keys: ArcSwap<BTreeSet<PublicKey>>,
+    changed: watch::Sender<()>,
     /// Gift wraps that clients have received, until the store has recorded that.
     fetched: Mutex<BTreeSet<EventId>>,
     has_fetched: Notify,
@@ -65,6 +66,12 @@ impl Owners {
 
     pub fn set(&self, keys: BTreeSet<PublicKey>) {
         self.0.keys.store(Arc::new(keys));
+        self.0.changed.send_replace(());
+    }
+
+    /// Reports every later change.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.0.changed.subscribe()
     }
 }
 

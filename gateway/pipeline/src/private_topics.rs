@@ -6,7 +6,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use nostr_gateway_protocol::{PublicKey, TopicName};
+use nostr_gateway_protocol::{PublicKey, TopicName, room::RoomId};
 use tokio::sync::watch;
 
 use super::{Origin, PeerId, WayOut, WriterId};
@@ -46,6 +46,17 @@ pub(super) struct PrivateTopic {
     progress: TopicProgress,
     /// The former members that are known as removed.
     removed: BTreeSet<PeerId>,
+    pub room: Option<Arc<Room>>,
+}
+
+/// A joined private topic as a group (NIP-29).
+#[derive(Debug, PartialEq, Eq)]
+pub struct Room {
+    pub id: RoomId,
+    /// Unix seconds.
+    pub joined_at: u64,
+    /// The writers of all members, and the guests and readers that the others report. It grants nothing.
+    pub people: BTreeSet<PublicKey>,
 }
 
 /// A right to read private topics from outside: that of a guest, a reader, a web site or an owner's phone.
@@ -124,7 +135,26 @@ impl PrivateTopics {
         self.change(name, |topic| {
             topic.is_joined = is_joined;
             topic.progress.is_catching_up &= is_joined;
+            if !is_joined {
+                topic.room = None;
+            }
         });
+    }
+
+    /// A topic of replicas gets no room, because every client could read its list of members.
+    pub fn set_room(&self, name: &TopicName, room: Room) {
+        let room = Some(Arc::new(room));
+        if self.has(name, |topic| !topic.is_for_replicas && topic.room != room) {
+            self.change(name, |topic| {
+                if topic.is_joined {
+                    topic.room.clone_from(&room);
+                }
+            });
+        }
+    }
+
+    pub fn room(&self, name: &TopicName) -> Option<Arc<Room>> {
+        self.list().topics.get(name)?.room.clone()
     }
 
     pub fn set_progress(&self, name: &TopicName, progress: TopicProgress) {
@@ -275,6 +305,20 @@ impl PrivateTopics {
             topic.sites.iter().map(move |site| (name.clone(), site.clone()))
         });
         each.collect()
+    }
+
+    /// The topics that this web site may use; without one, those that any may use.
+    pub fn allowing_site(&self, site: Option<&str>) -> BTreeSet<TopicName> {
+        let allows = |topic: &PrivateTopic| {
+            let mut confirmed = topic.sites.difference(&topic.unconfirmed);
+            confirmed.any(|allowed| site.is_none_or(|site| site == allowed))
+        };
+        let list = self.list();
+        list.topics
+            .iter()
+            .filter(|(_, topic)| allows(topic))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -10,7 +10,10 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, Guard};
-use nostr_gateway_protocol::{Event, Filter, OwnUrls, PublicKey, TopicName, kinds};
+use nostr_gateway_protocol::{
+    Event, Filter, OwnUrls, PublicKey, TopicName, kinds,
+    room::{self, RoomId},
+};
 
 use super::{
     Audience, LocalReason, Placement, Previous, PrivateTopics, QueryClient, Reach, Scope, WriterId,
@@ -58,6 +61,8 @@ pub struct Viewer {
     /// The private topics that it may use, and the others.
     topics: BTreeSet<TopicName>,
     denied: BTreeSet<TopicName>,
+    /// The rooms of the topics that it may use.
+    rooms: Vec<(TopicName, RoomId)>,
     /// The version of the topic list that this is based on.
     version: u64,
     /// The client whose queries these are; `None` for the gateway itself.
@@ -214,6 +219,7 @@ impl Viewer {
     fn among(mut self, private: &PrivateTopics) -> Self {
         let list = private.list();
         (self.topics, self.denied, self.version) = (BTreeSet::new(), BTreeSet::new(), list.version);
+        self.rooms.clear();
         for (name, topic) in &list.topics {
             let may_use = match self.identity.role {
                 Role::Operator | Role::Program => true,
@@ -221,8 +227,26 @@ impl Viewer {
                 Role::Relay { .. } => false,
             };
             if may_use { &mut self.topics } else { &mut self.denied }.insert(name.clone());
+            if may_use && let Some(room) = &topic.room {
+                self.rooms.push((name.clone(), room.id));
+            }
         }
         self
+    }
+
+    /// The topic whose room has this id, if it may use that.
+    pub fn topic_of_room(&self, id: &str) -> Option<&TopicName> {
+        let id = RoomId::parse(id)?;
+        self.rooms.iter().find(|(_, own)| *own == id).map(|(name, _)| name)
+    }
+
+    /// The topic of one of its rooms that this event describes or would change. Only the gateway may do that, so
+    /// a client neither publishes such an event, nor reads one that a member has delivered.
+    pub fn room_managed_by(&self, event: &Event) -> Option<&TopicName> {
+        if !room::is_management(event.kind) || self.sees_hidden() {
+            return None;
+        }
+        self.rooms.iter().find(|(_, id)| id.is_managed_by(event)).map(|(name, _)| name)
     }
 
     /// Whether the viewer may read an event of this kind and audience. Queries, counts, search,

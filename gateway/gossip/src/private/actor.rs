@@ -26,6 +26,7 @@ use super::{
     handshake_queue::HandshakeQueue,
     introduction,
     pending_introductions::PendingIntroductions,
+    room::WriterRecorder,
     state::PrivateTopic,
 };
 use crate::{
@@ -98,6 +99,7 @@ impl PrivateTopicActor {
         let span = tracing::Span::current();
         self.parts.tasks.spawn("sender", speaking.instrument(span));
         let (private_topic, parts) = (&self.private_topic, &self.parts);
+        let mut log = LogTail::new(&*parts.reader);
         let connections = &self.connections;
         let mut inbound = HandshakeQueue::new(parts.id);
         let mut meetings = FuturesUnordered::new();
@@ -112,9 +114,10 @@ impl PrivateTopicActor {
         let (mut no_renewal_before, mut save_at) = (Instant::now() + RENEW_DELAY, Instant::now());
         follow(private_topic, parts, &mut swarms).await;
         let mut restarts = parts.state.search.restarts();
-        let (mut log, mut callers, mut call_at) =
-            (LogTail::new(&*parts.reader), private_topic.caller.subscribe(), Instant::now());
+        let mut callers = private_topic.caller.subscribe();
+        let mut call_at = Instant::now();
         let mut access_changes = private_topic.topics.changes();
+        let mut writers = WriterRecorder::new(private_topic);
         let mut introductions = PendingIntroductions::default();
         introductions.update(private_topic);
         let mut neighbor_count = parts.state.count();
@@ -177,13 +180,17 @@ impl PrivateTopicActor {
                     inbound.push_update(parts.state.neighbors());
                     inbound.push_update(members(private_topic));
                 }
-                Ok(()) = access_changes.changed() => if introductions.update(private_topic) {
-                    private_topic.far.notify_one();
-                },
+                Ok(()) = access_changes.changed() => {
+                    let head = *parts.reader.head().borrow();
+                    writers.remove_former_guests(head);
+                    if introductions.update(private_topic) {
+                        private_topic.far.notify_one();
+                    }
+                }
                 Ok(()) = neighbor_count.changed() => {}
                 () = private_topic.withdrawn.notified() => reconcile_again(parts),
                 () = private_topic.unsaved.notified() => save_at = Instant::now(),
-                entries = log.read() => private_topic.record_writers(&entries),
+                entries = log.read() => writers.record(&entries),
                 Ok(()) = callers.changed() => if Instant::now() >= call_at {
                     call_at = Instant::now() + CALL_BACK_INTERVAL;
                     inbound.push(callers.borrow().and_then(endpoint));

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{
     HandshakeError, PrivateTopic, Readers,
     handshake::{HANDSHAKE_TIMEOUT, binding, broken, write},
-    members::MAX_WRITERS,
+    room::MAX_WRITERS,
 };
 
 const MAX_BYTES: usize = 512 << 10;
@@ -79,7 +79,8 @@ pub(super) async fn exchange(
         }
     }
     let mut details = topic.keep.details();
-    if !writers.is_empty()
+    // A paused member reports neither writers nor readers.
+    if (readers.is_some() || !writers.is_empty())
         && details.writers.insert(peer.to_string(), writers.clone()) != Some(writers)
     {
         topic.unsaved.notify_one();
@@ -89,6 +90,9 @@ pub(super) async fn exchange(
     {
         topic.unsaved.notify_one();
     }
+    drop(details);
+    topic.report_room();
+    let mut details = topic.keep.details();
     if names.replace(&details.names, &topic.topic) {
         let earlier = std::mem::replace(&mut details.names, names);
         drop(details);

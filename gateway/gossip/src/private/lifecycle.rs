@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 use super::{
     MemberList,
     actor::member,
-    persistence::{self, TopicPersistence},
+    persistence::{self, Details, TopicPersistence},
     removals::RemovalSource,
     state::{PrivateStatus, PrivateTopic, with_moment},
 };
@@ -91,13 +91,18 @@ impl Membership {
             } else {
                 Epochs::accept(own.me(), &invite).0
             };
+            let mut earlier = Details::default();
             for saved in own.store.private().await? {
                 epochs.remember_state(&saved.state);
+                if saved.name == name {
+                    earlier = serde_json::from_str(&saved.details).unwrap_or_default();
+                }
             }
             let peers = invite.peers.iter().flat_map(Peer::entries).collect();
             let mut keep = own.new_persistence(&epochs, peers);
             keep.name = name.clone();
             keep.details().is_catching_up = is_recovery;
+            keep.details().writers = earlier.writers;
             if !is_recovery && keep.may_overwrite_admin_key().await? {
                 own.remember(&epochs, &keep).await?;
                 return Err(TopicError::AdminKeyOfBefore(name));
@@ -375,6 +380,7 @@ impl Membership {
         let name = private_topic.name().clone();
         self.private.set_joined(&name, true);
         private_topic.report_progress();
+        private_topic.report_room();
         // A restore may have brought back events of members that were removed since.
         let epochs = private_topic.epochs.load_full();
         if let Err(error) =

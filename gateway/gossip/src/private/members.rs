@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use nostr_gateway_pipeline::{LogEntry, SavedPrivateTopic};
+use nostr_gateway_pipeline::SavedPrivateTopic;
 use nostr_gateway_protocol::{
-    PublicKey, context, hex,
+    PublicKey, hex,
     private::{MemberId, admission::Admission, epochs::Epochs, names::Names, roster::Uses},
 };
 use nostr_gateway_sys::clock::unix_now;
@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{PrivateTopic, Readers, persistence::Details};
 
-pub(super) const MAX_WRITERS: usize = 8;
 const SHORT_ID_CHARS: usize = 10;
 
 /// The answer of `topic members`.
@@ -147,24 +146,6 @@ impl PrivateTopic {
         );
         self.unsaved.notify_one();
         true
-    }
-
-    /// Records the authors whose clients post here. Members see their keys anyway.
-    pub(super) fn record_writers(&self, entries: &[LogEntry]) {
-        for LogEntry { event, topic, origin, .. } in entries {
-            if topic.as_ref() == Some(self.name())
-                && &**origin == "client"
-                && context::REPLY_KINDS.contains(&event.kind)
-            {
-                let mut details = self.keep.details();
-                let writers = details.writers.entry(self.me.to_string()).or_default();
-                if writers.len() < MAX_WRITERS && !writers.contains(&event.pubkey) {
-                    writers.push(event.pubkey);
-                    self.unsaved.notify_one();
-                    self.far.notify_one();
-                }
-            }
-        }
     }
 
     /// The other members that have not proven to be in this epoch or a later one.

@@ -10,6 +10,7 @@
 //! - `invite_records.rs` keeps invites usable after a rotation.
 //! - `confirmation.rs` pauses sending while the members are in doubt, as after `restore.rs` or `recovery.rs`.
 //! - `members.rs` knows members as people, also from `introduction.rs`, which brings their `readers.rs`.
+//! - `room.rs` records writers, and reports the people of the topic's room.
 //! - `removals.rs` withdraws what removed members have delivered, and `refusals.rs` notices our own removal.
 //! - `rotation.rs` asks plugins when to rotate a secret.
 //! - `epoch_swarm.rs` is the swarm of one epoch, and `epoch_sender.rs` sends events to the newest one.
@@ -33,6 +34,7 @@ mod refusals;
 mod registry;
 mod removals;
 mod restore;
+mod room;
 mod rotation;
 mod startup;
 mod state;

@@ -25,6 +25,11 @@ pub struct Readers {
 }
 
 impl Readers {
+    /// The listed guests and readers.
+    pub fn keys(&self) -> impl Iterator<Item = PublicKey> {
+        self.guests.iter().chain(&self.readers).filter_map(|npub| PublicKey::from_text(npub))
+    }
+
     /// Limits the lists, and drops what is no key.
     pub(super) fn checked(mut self) -> Self {
         for keys in [&mut self.guests, &mut self.readers] {

@@ -249,6 +249,9 @@ impl PrivateTopic {
         if epochs.is_admin() && !forget_admin_key {
             return Err(PrivateTopicError::AdminKeyHere);
         }
+        // Leaving revokes the guests, so they are no writers after a rejoin.
+        let guests = self.topics.guests(self.name());
+        self.change_writers(|writers| writers.retain(|key| !guests.contains(key)));
         self.keep.leave(epochs.open_state()).await?;
         *left = true;
         Ok(())
@@ -339,6 +342,7 @@ impl PrivateTopic {
             outputs.extend((has_admitted || is_named).then_some(Output::Spread));
             self.epochs.store(Arc::new(next));
             self.report_progress();
+            self.report_room();
             if has_changed {
                 self.changed.notify_one();
             }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nostr_gateway_pipeline::{Relation, Role, StoreError, Viewer, WriterId};
-use nostr_gateway_protocol::{EventId, Filter, VerifiedEvent, kinds};
+use nostr_gateway_protocol::{EventId, Filter, VerifiedEvent, kinds, room};
 use rusqlite::{CachedStatement, Connection, Row, types::Type};
 
 use super::{
@@ -168,6 +168,11 @@ impl<'q> RowFilter<'q> {
             Some(json) => parse(json).map(Some),
             None => event_of(self.connection, place.row),
         };
+        if room::is_management(kind)
+            && event()?.is_some_and(|event| self.viewer.room_managed_by(&event).is_some())
+        {
+            return Ok(None);
+        }
         let is_related = |relation| -> Result<bool, StoreError> {
             let (connection, viewer) = (self.connection, self.viewer);
             Ok(match relation {

@@ -5,7 +5,7 @@ use std::{io::SeekFrom, ops::Range};
 use futures_util::TryStreamExt;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{Response, StatusCode, body::Frame, http::request::Parts};
-use nostr_gateway_pipeline::files::{FileClient, FileHash, TopicFile};
+use nostr_gateway_pipeline::files::{FileClient, FileHash, LinkSecret, TopicFile};
 use nostr_gateway_protocol::hex;
 use tokio::{
     fs::File,
@@ -89,7 +89,15 @@ impl Files {
     ) -> Result<Option<File>, Refusal> {
         let token = Token::read(&request.headers, "get", client);
         let key = token.and_then(|token| token.key_for(&hash)).ok();
-        let rights = (client.rights)(key);
+        let mut rights = (client.rights)(key);
+        if let Some(secret) = request.uri.query().and_then(LinkSecret::in_query) {
+            for topic in &client.link_topics - &rights.topics {
+                let file = TopicFile { topic: topic.clone(), hash };
+                if self.services.store.is_linked(file, secret).await? {
+                    rights.topics.insert(topic);
+                }
+            }
+        }
         if rights.topics.is_empty() && !rights.may_upload && !rights.is_trusted {
             return Ok(None);
         }

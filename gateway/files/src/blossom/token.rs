@@ -67,6 +67,10 @@ impl Token {
         }
     }
 
+    pub(super) fn is_for_no_file(&self) -> bool {
+        self.hashes.as_ref().is_some_and(Vec::is_empty)
+    }
+
     /// Returns the key, if the token is for this file.
     pub(super) fn key_for(&self, hash: &FileHash) -> Result<PublicKey, Refusal> {
         let covers = self.hashes.as_ref().is_none_or(|hashes| hashes.contains(hash));

@@ -4,7 +4,9 @@ use std::{io, time::Duration};
 
 use http_body_util::{BodyExt, Limited};
 use hyper::{HeaderMap, StatusCode, body::Incoming};
-use nostr_gateway_pipeline::files::{FileChange, FileClient, FileHash, NoteState, hash_in};
+use nostr_gateway_pipeline::files::{
+    FileChange, FileClient, FileHash, LinkSecret, NoteState, hash_in,
+};
 use nostr_gateway_protocol::{PublicKey, hex};
 use nostr_gateway_sys::clock::unix_now;
 use serde_json::{Value, json};
@@ -33,6 +35,10 @@ struct Uploader {
 
 impl Uploader {
     fn of(headers: &HeaderMap, client: &FileClient) -> Result<Self, Refusal> {
+        Self::of_any_file(headers, client)?.of_announced_file()
+    }
+
+    fn of_any_file(headers: &HeaderMap, client: &FileClient) -> Result<Self, Refusal> {
         let token = Token::read(headers, "upload", client)?;
         let rights = (client.rights)(Some(token.key));
         if !rights.may_upload {
@@ -42,10 +48,16 @@ impl Uploader {
         let mut announced = None;
         if let Some(text) = header(headers, "x-sha-256") {
             let hash = hex::decode(&text.to_ascii_lowercase()).ok_or(FileError::WrongHash)?;
-            token.key_for(&hash)?;
             announced = Some(hash);
         }
         Ok(Self { token, is_guest: !rights.is_owner && !rights.is_trusted, announced })
+    }
+
+    fn of_announced_file(self) -> Result<Self, Refusal> {
+        if let Some(hash) = &self.announced {
+            self.token.key_for(hash)?;
+        }
+        Ok(self)
     }
 
     fn claim(&self, hash: FileHash) -> Result<FileChange, Refusal> {
@@ -67,8 +79,16 @@ impl Files {
         headers: &HeaderMap,
         client: &FileClient,
     ) -> Result<Answer, Refusal> {
-        self.check_length(&Uploader::of(headers, client)?, header(headers, "x-content-length"))
-            .await?;
+        let uploader = Uploader::of_any_file(headers, client)?;
+        let length = header(headers, "x-content-length");
+        // Flotilla probes with a dummy hash, and silently uses a public server after any refusal. So a lack of space
+        // is left for the upload to report.
+        let is_probe = uploader.announced.is_some() && uploader.token.is_for_no_file();
+        let uploader = if is_probe { uploader } else { uploader.of_announced_file()? };
+        match self.check_length(&uploader, length).await {
+            Err(FileError::Quota | FileError::DiskFull) if is_probe => {}
+            checked => checked?,
+        }
         Ok(text(StatusCode::OK, String::new()))
     }
 
@@ -251,8 +271,9 @@ async fn descriptor(
     let FileType { media_type, ending } = FileType::read(&mut file, claimed_type).await?;
     let size = file.metadata().await?.len();
     let sha256 = hex::encode(hash);
+    let query = LinkSecret(rand::random()).query(ending);
     let descriptor = json!({
-        "url": format!("{}/{sha256}.{ending}", client.base_url),
+        "url": format!("{}/{sha256}.{ending}?{query}", client.base_url),
         "sha256": sha256,
         "size": size,
         "type": media_type,

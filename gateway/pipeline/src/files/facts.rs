@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{PublicKey, TopicName};
 
-use super::{FileHash, TopicFile};
+use super::{FileHash, LinkSecret, TopicFile};
 use crate::{PeerId, StoreError};
 
 #[derive(Debug, Clone, Default)]
@@ -99,6 +99,9 @@ pub trait FileStore: Send + Sync + 'static {
     /// The topics in which a stored note names a hash, each with whether the file has entered it. For clients,
     /// hidden notes do not count.
     fn topics_of(&self, hash: FileHash, for_client: bool) -> Stored<'_, Vec<(TopicName, bool)>>;
+
+    /// Whether a note that clients are shown in the topic links the file with this secret.
+    fn is_linked(&self, file: TopicFile, secret: LinkSecret) -> Stored<'_, bool>;
 
     /// See [`FileChange::DismissedOrphans`].
     fn dismissed_orphans(&self) -> Stored<'_, u64>;

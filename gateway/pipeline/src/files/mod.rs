@@ -1,6 +1,7 @@
 //! Which files an event names, and the traits in which the crate `files` meets the store, gossip and the relay.
 
 mod facts;
+mod link_secret;
 
 use std::{collections::BTreeSet, io, pin::Pin};
 
@@ -10,6 +11,7 @@ use tokio::io::AsyncRead;
 use url::{Host, Url};
 
 pub use facts::{FileChange, FileFacts, FileNote, FileStore, NoteState, NoteTime, Stored, Upload};
+pub use link_secret::LinkSecret;
 
 use crate::PeerId;
 
@@ -149,6 +151,8 @@ pub struct FileClient {
     pub rights: Box<dyn Fn(Option<PublicKey>) -> FileRights + Send + Sync>,
     /// The gateway's page, which may name the uploader without a signature.
     pub is_own_page: bool,
+    /// The topics in which a [`LinkSecret`] lets it read a file.
+    pub link_topics: BTreeSet<TopicName>,
     pub own_urls: OwnUrls,
     /// Under which it reaches this gateway, without a slash at the end.
     pub base_url: String,

@@ -13,7 +13,7 @@ use nostr_gateway_pipeline::{
     Identity, Role, Viewer, WayOut,
     files::{FileClient, FileRights, hash_in},
 };
-use nostr_gateway_protocol::PublicKey;
+use nostr_gateway_protocol::{PublicKey, TopicName};
 use url::Url;
 
 use super::{Answer, is_trusted, page_trust, refusal, with_cors};
@@ -47,6 +47,7 @@ pub(crate) async fn answer(
     if let Some(refusal) = refusal(&client, accepted, &request, &relay) {
         return streamed(with_cors(refusal));
     }
+    let link_topics = link_topics(&client, request.headers(), &relay);
     if let Some(origin) = implied_origin(request.headers()) {
         request.headers_mut().entry(ORIGIN).or_insert(origin);
     }
@@ -77,17 +78,33 @@ pub(crate) async fn answer(
             if is_phone { Some(is_owner) } else { is_own_page.then_some(true) },
         )
     });
-    (relay.files)(request, FileClient { rights, is_own_page, own_urls, base_url }).await
+    (relay.files)(request, FileClient { rights, is_own_page, link_topics, own_urls, base_url })
+        .await
+}
+
+/// The topics in which the secret of a link counts. Links escape, so it counts only on this machine, and not for
+/// a site that names itself and is not allowed. A site must name itself to read the answer (CORS).
+fn link_topics(client: &Client, headers: &HeaderMap, relay: &Relay) -> BTreeSet<TopicName> {
+    if !client.local {
+        return BTreeSet::new();
+    }
+    let site = headers.get(ORIGIN).cloned().or_else(|| referring_site(headers));
+    relay.private.allowing_site(site.as_ref().map(|site| site.to_str().unwrap_or_default()))
+}
+
+fn referring_site(headers: &HeaderMap) -> Option<HeaderValue> {
+    let page = Url::parse(headers.get(REFERER)?.to_str().ok()?).ok()?;
+    page.origin().ascii_serialization().try_into().ok()
 }
 
 /// The page behind a browser's request without `Origin`, such as that of an `<img>`.
 fn implied_origin(headers: &HeaderMap) -> Option<HeaderValue> {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    if let Some(page) = text(REFERER).and_then(|page| Url::parse(page).ok()) {
-        return page.origin().ascii_serialization().try_into().ok();
+    if let Some(site) = referring_site(headers) {
+        return Some(site);
     }
     // Browsers send no Fetch Metadata to addresses like 0.0.0.0, and a page can suppress `Referer`.
-    let is_browser = text(USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"));
+    let is_browser =
+        headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
     (is_browser && !headers.contains_key("sec-fetch-site"))
         .then_some(HeaderValue::from_static("null"))
 }

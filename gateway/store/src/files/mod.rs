@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     budget::DiskPressure,
-    files::{FileChange, FileFacts, FileHash, FileStore, Stored, TopicFile},
+    files::{FileChange, FileFacts, FileHash, FileStore, LinkSecret, Stored, TopicFile},
 };
-use nostr_gateway_protocol::{PublicKey, TopicName};
+use nostr_gateway_protocol::{Event, PublicKey, TopicName, hex};
+use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
 use rusqlite::{Connection, Params, Row, types::FromSqlError};
 use tokio::sync::Notify;
@@ -137,6 +138,27 @@ impl FileStore for Store {
                WHERE substr(events.id, 1, 8) = substr(note.id, 1, 8) AND events.id = note.id \
                AND hidden.event = events.row AND place IN ('', note.topic)))";
         self.select(sql, (hash, for_client), |row| Ok((topic(row)?, row.get(1)?))).boxed()
+    }
+
+    fn is_linked(&self, file: TopicFile, secret: LinkSecret) -> Stored<'_, bool> {
+        let sql = "SELECT json FROM file_notes AS note CROSS JOIN events \
+             WHERE hash = ?1 AND note.topic = ?2 AND is_stored \
+             AND substr(events.id, 1, 8) = substr(note.id, 1, 8) AND events.id = note.id AND instr(json, ?3) \
+             AND NOT EXISTS (SELECT 1 FROM hidden WHERE event = events.row AND place IN ('', ?2))";
+        self.query(move |connection| {
+            let mut select = connection.prepare_cached(sql)?;
+            let values = (file.hash, file.topic.as_str(), hex::encode(&secret.0));
+            for json in select.query_map(values, |row| row.get::<_, String>(0))? {
+                if let Ok(note) = Event::parse(&json?)
+                    && !note.is_expired(unix_now())
+                    && secret.is_in(&note, &file.hash)
+                {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .boxed()
     }
 
     fn dismissed_orphans(&self) -> Stored<'_, u64> {

@@ -1,5 +1,6 @@
 //! HTTP server on the relay's port: websockets, NIP-11 document, web page, `/health`, management API (NIP-86).
 
+mod document;
 pub(super) mod files;
 pub(super) mod phone;
 mod session_task;
@@ -42,9 +43,10 @@ use super::{
     HealthCheck, Relay,
     forwarded::{Accepted, Client},
     homepage::{PAGE_PATH, RequestSource},
-    management, nip11, not_joined,
+    management, not_joined,
     session::{self, ClientInfo},
 };
+use document::Variant;
 use session_task::spawn_session;
 
 pub(super) type Answer = Response<Full<Bytes>>;
@@ -130,8 +132,9 @@ pub(super) async fn answer(
         _ => None,
     };
     let page = relay.page.as_ref().filter(|_| has_token(headers, ACCEPT, "text/html"));
-    let mut answer = if accepts_nostr_json(headers) {
-        document(&relay, &scope, notice, false)
+    let mut answer = if document::is_requested(headers) {
+        let shows_room = document::shows_room(&relay, &scope, &client, &viewer());
+        document::answer(&relay, &scope, Variant { notice, owners_only: false, shows_room })
     } else if let Some(notice) = notice.filter(|_| is_unjoined) {
         with_cors(text(StatusCode::NOT_FOUND, format!("{notice}\n")))
     } else if let Some(page) = page {
@@ -310,6 +313,10 @@ fn route(path: &str, viewer: impl Fn() -> Viewer, relay: &Relay) -> Option<Relay
     match path {
         "/" | "" => Some(RelayRoute::Relay(Scope::All)),
         "/health" => Some(RelayRoute::Health),
+        _ if let Some(id) = path.strip_prefix("/room/") => {
+            let name = viewer().topic_of_room(id.trim_end_matches('/'))?.clone();
+            Some(RelayRoute::Relay(Scope::Topic(name)))
+        }
         _ => {
             let name = topic_in(path)?;
             let is_here = |name: &TopicName| {
@@ -389,29 +396,6 @@ fn has_token(headers: &HeaderMap, name: hyper::header::HeaderName, token: &str) 
 /// Whether a POST is a management request, and the API is enabled.
 fn is_management(relay: &Relay, headers: &HeaderMap) -> bool {
     relay.management.is_some() && has_token(headers, CONTENT_TYPE, management::RPC)
-}
-
-fn accepts_nostr_json(headers: &HeaderMap) -> bool {
-    has_token(headers, ACCEPT, "application/nostr+json")
-}
-
-fn document(relay: &Relay, scope: &Scope, notice: Option<String>, owners_only: bool) -> Answer {
-    let about = nip11::About {
-        config: &relay.config,
-        limits: &relay.limits,
-        access: &relay.access,
-        rules: &relay.moderation.rules(),
-        notice,
-        shares_events: relay.root.is_connected(),
-        owners_only,
-        search: relay.search,
-        managed: relay.management.is_some(),
-    };
-    let document = nip11::document(&about, scope);
-    let mut answer = Response::new(Full::new(Bytes::from(document)));
-    let content_type = HeaderValue::from_static("application/nostr+json");
-    answer.headers_mut().insert(CONTENT_TYPE, content_type);
-    with_cors(answer)
 }
 
 /// Allows web pages to use NIP-11 and NIP-86. `*` does not include `Authorization` (Fetch standard).

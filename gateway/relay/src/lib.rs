@@ -12,7 +12,7 @@
 //!    [`Metered`](metered_stream::Metered) stream, and checks it against [`Access`] and the client's limits.
 //!    Filters, scope and viewer together are the subscription's [`Interest`](subscriptions::Interest).
 //! 5. [`EventReader::scan`] yields the stored events, and the sequence number at which they were read. The
-//!    [`FrameWriter`](frame_writer::FrameWriter) sends them, and then EOSE.
+//!    [`FrameWriter`](frame_writer::FrameWriter) sends them, and then EOSE. The state of [`Rooms`] goes first.
 //! 6. From that number on, the subscription is live. [`Subscriptions`] follows the event log, and puts a
 //!    [`Delivery`](subscriptions::Delivery) for each match into the connection's [`Feed`](subscriptions::Feed).
 //!    If the session is idle, it can write to the socket itself ([`DirectWriter`](subscriptions::DirectWriter)).
@@ -42,6 +42,7 @@ mod outsiders;
 mod oversized;
 mod phone_port;
 mod rate_limits;
+mod rooms;
 mod session;
 mod sockets;
 pub mod subscriptions;
@@ -75,6 +76,7 @@ pub use management::Management;
 pub use moderator::{MAX_REASON, Moderator, ModeratorError, RuleTarget};
 pub use phone_port::{PhonePort, PhoneSocket};
 pub use rate_limits::RateLimits;
+pub use rooms::Rooms;
 pub use session::ReconciliationLimits;
 pub use sockets::{RelaySockets, bind};
 pub use tls::{TlsHealth, TlsPort, acme_domains, check_certificate_files};
@@ -98,6 +100,7 @@ pub struct Relay {
     /// Joins a topic when a client opens its URL (`topics.join_on_visit`); `None` if disabled.
     pub visit_handler: Option<Arc<dyn VisitHandler>>,
     pub private: PrivateTopics,
+    pub rooms: Arc<Rooms>,
     pub site_requests: SiteRequests,
     pub own_urls: OwnUrls,
     pub syncs: ReconciliationLimits,

@@ -25,6 +25,8 @@ pub(super) struct About<'a> {
     pub shares_events: bool,
     /// The port serves only owners.
     pub owners_only: bool,
+    /// Signs the state of the room at this URL (NIP-29).
+    pub room_key: Option<PublicKey>,
 }
 
 /// The document of the whole relay or of one topic, as JSON.
@@ -83,7 +85,11 @@ pub(super) fn document(about: &About<'_>, scope: &Scope) -> String {
     if !config.contact.is_empty() {
         document["contact"] = config.contact.as_str().into();
     }
-    if let Some(pubkey) = PublicKey::from_text(&config.pubkey) {
+    if let Some(key) = about.room_key {
+        document["self"] = key.to_string().into();
+    }
+    // nostr-tools looks for a group's state under `pubkey`.
+    if let Some(pubkey) = about.room_key.or_else(|| PublicKey::from_text(&config.pubkey)) {
         document["pubkey"] = pubkey.to_string().into();
     }
     let icon = field("icon", &config.icon);
@@ -100,6 +106,7 @@ pub(super) fn document(about: &About<'_>, scope: &Scope) -> String {
 fn supported_nips(about: &About<'_>) -> Vec<u16> {
     let mut nips = ALWAYS.to_vec();
     nips.extend((about.limits.min_pow != 0).then_some(13));
+    nips.extend(about.room_key.is_some().then_some(29));
     nips.extend(about.search.then_some(50));
     nips.extend(about.managed.then_some([86, 98]).into_iter().flatten());
     nips.sort_unstable();

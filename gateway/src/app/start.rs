@@ -474,7 +474,16 @@ impl<'a> Startup<'a> {
             services;
         let config = self.config;
         let GatewayCore { store, moderation, ingest, joined, private, .. } = self.local.clone();
+        let rooms = Arc::new(relay::Rooms::new(
+            gossip.room_keys(),
+            private.clone(),
+            store.owners().clone(),
+            moderation.clone(),
+            subscriptions.clone(),
+        ));
+        self.background.spawn("rooms", rooms.clone().run(self.background.token().clone()));
         Relay {
+            rooms,
             root: owners,
             files: Box::new(move |request, client| {
                 let files = files.clone();

@@ -126,16 +126,47 @@ async fn reconciliations_can_be_replaced_and_closed() {
     assert_eq!((&error[0], &error[1]), (&json!("NEG-ERR"), &json!("neg")), "{error}");
     assert!(error[2].as_str().unwrap().starts_with("closed: "), "{error}");
 
-    // The number of concurrent reconciliations is limited.
-    for n in 0..5 {
-        assert_eq!(open(&mut client, &format!("n{n}"), json!({})).await[0], "NEG-MSG");
+    // Many at once are answered in turn, up to a limit.
+    for n in 0..100 {
+        client.send(&json!(["NEG-OPEN", format!("n{n}"), {}, empty])).await;
     }
-    let error = open(&mut client, "n5", json!({})).await;
+    for n in 0..100 {
+        assert_eq!(client.next().await.as_array().unwrap()[..2], ["NEG-MSG", &format!("n{n}")]);
+    }
+    let error = open(&mut client, "n100", json!({})).await;
     assert_eq!(error[0], "NEG-ERR");
     assert!(error[2].as_str().unwrap().starts_with("rate-limited: "), "{error}");
     client.send(&json!(["NEG-CLOSE", "n0"])).await;
-    assert_eq!(open(&mut client, "n5", json!({})).await[0], "NEG-MSG");
+    assert_eq!(open(&mut client, "n100", json!({})).await[0], "NEG-MSG");
     client.expect_silence().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reconciliation_that_waits_for_memory_does_not_block_the_others() {
+    let gateway = GatewayBuilder::new(GATEWAY, "negentropy")
+        .set("relay", "max_negentropy_events", "25000")
+        .set("limits", "max_event_bytes", "2000")
+        .set("relay", "max_message_bytes", "10000")
+        .start()
+        .await;
+    publish(&mut RawClient::connect(&gateway.url()).await, &notes(&Keys::generate(), 500)).await;
+    let mut page = RawClient::connect_from_page(&gateway.url(), "https://client.example").await;
+    // A page has room for 50,000 ids, and a new reconciliation needs 25,000 until it has counted its own.
+    for n in 0..52 {
+        page.send(&json!(["NEG-OPEN", n.to_string(), {}, "61"])).await;
+    }
+    for _ in 0..51 {
+        assert_eq!(page.next().await[0], "NEG-MSG");
+    }
+    page.send(&json!(["NEG-MSG", "0", "61"])).await;
+    assert_eq!(page.next().await, json!(["NEG-MSG", "0", "61"]));
+    // Thirteen of these fill the 50,000 bytes for pending requests.
+    for n in 52..66 {
+        page.send(&json!(["NEG-OPEN", n.to_string(), {}, "61".repeat(4_000)])).await;
+    }
+    assert_eq!(page.next().await.as_array().unwrap()[..2], ["NEG-ERR", "65"]);
+    page.send(&json!(["NEG-CLOSE", "0"])).await;
+    assert_eq!(page.next().await, json!(["NEG-MSG", "51", "61"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

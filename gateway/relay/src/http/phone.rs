@@ -15,9 +15,10 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Accepted, Answer, accepts_nostr_json, bad_upgrade, blocked, document, greeting, is_old_upgrade,
-    is_upgrade, old_http, spawn_session, status, switching_protocols, text, too_many, topic_in,
-    unknown_path, upgrade_key, with_cors,
+    Accepted, Answer, bad_upgrade, blocked,
+    document::{self, Variant},
+    greeting, is_old_upgrade, is_upgrade, old_http, spawn_session, status, switching_protocols,
+    text, too_many, topic_in, unknown_path, upgrade_key, with_cors,
 };
 use crate::{
     Relay,
@@ -51,8 +52,12 @@ pub(crate) fn answer(
     if !is_upgrade(&request) {
         return if request.method() == Method::OPTIONS {
             with_cors(status(StatusCode::NO_CONTENT))
-        } else if accepts_nostr_json(request.headers()) {
-            document(&relay, &scope, None, true)
+        } else if document::is_requested(request.headers()) {
+            document::answer(
+                &relay,
+                &scope,
+                Variant { notice: None, owners_only: true, shows_room: true },
+            )
         } else {
             text(StatusCode::OK, greeting(&scope))
         };

@@ -106,7 +106,7 @@ impl Session {
         if counting.running.is_some() {
             return;
         }
-        let Some(PendingCount { id, filters, query, refusal_if_empty }) =
+        let Some(PendingCount { id, mut filters, query, refusal_if_empty }) =
             counting.pending.pop_front()
         else {
             self.counting = None;
@@ -114,12 +114,20 @@ impl Session {
         };
         let (reader, scope) = (self.relay.reader.clone(), self.scope.clone());
         let viewer = self.viewer.load_full();
+        // A count ignores limits (NIP-45).
+        filters.iter_mut().for_each(|filter| filter.limit = None);
+        let unstored = self.relay.rooms.take_state(&scope, &mut filters).len() as u64;
         let running = tasks::spawn_owned("count", async move {
             let _turn = match &query {
                 Some(query) => query.turn().await,
                 None => None,
             };
-            reader.count(filters, scope, viewer).await
+            let mut counted = reader.count(filters, scope, viewer).await?;
+            if unstored > 0 {
+                counted.count += unstored;
+                counted.hll = None;
+            }
+            Ok(counted)
         });
         counting.running = Some((id, running));
         counting.refusal_if_empty = refusal_if_empty;

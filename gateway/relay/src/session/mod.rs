@@ -14,6 +14,7 @@ mod receive;
 mod reconciliation_limits;
 mod refusals;
 mod requests;
+mod room;
 
 use std::{
     collections::{HashMap, VecDeque},

@@ -1,6 +1,6 @@
 //! Answers reconciliations of clients and other relays (NIP-77). The client is the initiator.
 //!
-//! Sorting and comparing runs on blocking threads, one message at a time per connection.
+//! Sorting and comparing runs on blocking threads, and a connection's reconciliations take turns.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -20,7 +20,9 @@ use super::{Session, SessionEnd, reconciliation_limits::IdPermit};
 use crate::rate_limits::LongQuery;
 
 /// Open reconciliations per connection.
-const MAX_OPEN: usize = 5;
+const MAX_OPEN: usize = 100;
+/// The pending requests of a connection may take the memory of this many messages of the maximum size.
+const MAX_PENDING_MESSAGES: usize = 5;
 /// Maximum size of a response, in bytes; twice that in hexadecimal.
 const MAX_RESPONSE: usize = 128 * 1024;
 /// How long to wait for the client's next message.
@@ -30,7 +32,14 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Default)]
 pub(super) struct Reconciliations {
     open: HashMap<Arc<str>, State>,
-    /// Those with a message to answer, in order.
+    first_messages: Queue,
+    /// Separate, because a first message may wait for the capacity that the end of another one releases.
+    further_messages: Queue,
+}
+
+/// Reconciliations with a message to answer, in order.
+#[derive(Default)]
+struct Queue {
     pending: VecDeque<Arc<str>>,
     /// A separate task: it must finish while the client does not read, because others wait for its permits.
     running: Option<(Arc<str>, OwnedTask<Answer>)>,
@@ -38,12 +47,7 @@ pub(super) struct Reconciliations {
 
 enum State {
     /// NEG-OPEN was received.
-    Opened {
-        filters: Vec<Filter>,
-        message: Vec<u8>,
-        /// Its permit among the long queries of the address.
-        query: Option<LongQuery>,
-    },
+    Opened(Request),
     /// NEG-MSG was received.
     Continued {
         set: Arc<ReconciliationSet>,
@@ -57,7 +61,16 @@ enum State {
     },
 }
 
-/// Ids of the matching stored events.
+struct Request {
+    filters: Vec<Filter>,
+    message: Vec<u8>,
+    /// The memory that these take, roughly.
+    bytes: usize,
+    /// Its permit among the long queries of the address.
+    query: Option<LongQuery>,
+}
+
+/// Ids of the matching events.
 pub(super) struct ReconciliationSet {
     ids: IdSet,
     _room: IdPermit,
@@ -90,22 +103,37 @@ impl Reconciliations {
                 None => std::future::pending().await,
             }
         };
-        let answered = async {
-            match &mut self.running {
-                Some((id, running)) => (id.clone(), running.await.unwrap_or_else(|| Err(failed()))),
-                None => std::future::pending().await,
-            }
-        };
-        let (id, answer) = tokio::select! {
-            answered = answered => answered,
-            id = expired => return Reconciled::Expired(id),
-        };
+        tokio::select! {
+            answered = self.first_messages.next() => answered,
+            answered = self.further_messages.next() => answered,
+            id = expired => Reconciled::Expired(id),
+        }
+    }
+
+    fn pending_bytes(&self) -> usize {
+        let bytes =
+            |state: &State| if let State::Opened(request) = state { request.bytes } else { 0 };
+        self.open.values().map(bytes).sum()
+    }
+
+    fn forget(&mut self, id: &Arc<str>) {
+        self.open.remove(id);
+        self.first_messages.forget(id);
+        self.further_messages.forget(id);
+    }
+}
+
+impl Queue {
+    /// Waits for the running one. Cancel safe.
+    async fn next(&mut self) -> Reconciled {
+        let Some((id, running)) = &mut self.running else { return std::future::pending().await };
+        let answer = running.await.unwrap_or_else(|| Err(failed()));
+        let id = id.clone();
         self.running = None;
         Reconciled::Answer(id, answer)
     }
 
     fn forget(&mut self, id: &Arc<str>) {
-        self.open.remove(id);
         self.pending.retain(|pending_id| pending_id != id);
         if self.running.as_ref().is_some_and(|(running, _)| running == id) {
             self.running = None;
@@ -138,9 +166,12 @@ impl Session {
         if filters.iter().any(|filter| self.needs_auth_for(filter)) {
             self.challenge().await?;
         }
+        let bytes = message.len() + filters.iter().map(size_of_values).sum::<usize>();
         let negentropies = self.negentropies.get_or_insert_default();
-        negentropies.open.insert(id.clone(), State::Opened { filters, message, query });
-        negentropies.pending.push_back(id);
+        negentropies
+            .open
+            .insert(id.clone(), State::Opened(Request { filters, message, bytes, query }));
+        negentropies.first_messages.pending.push_back(id);
         Ok(())
     }
 
@@ -148,6 +179,11 @@ impl Session {
         let open = self.negentropies.as_ref().map_or(0, |negentropies| negentropies.open.len());
         if open >= MAX_OPEN {
             let text = format!("more than {MAX_OPEN} reconciliations at once; close one first");
+            return Some(Reason::new(Prefix::RateLimited, text));
+        }
+        let pending = self.negentropies.as_deref().map_or(0, Reconciliations::pending_bytes);
+        if pending >= MAX_PENDING_MESSAGES * self.relay.config.max_message_bytes {
+            let text = "the pending reconciliations are too large; wait for their answers";
             return Some(Reason::new(Prefix::RateLimited, text));
         }
         let values: usize = filters.iter().map(Filter::values).sum();
@@ -176,7 +212,7 @@ impl Session {
             return self.send(client_message::neg_error(&id, &reason)).await;
         };
         negentropies.open.insert(id.clone(), State::Continued { set, message });
-        negentropies.pending.push_back(id);
+        negentropies.further_messages.pending.push_back(id);
         Ok(())
     }
 
@@ -190,57 +226,63 @@ impl Session {
     }
 
     pub(super) fn start_next_reconciliation(&mut self) {
-        let Some(negentropies) = &mut self.negentropies else { return };
-        if negentropies.running.is_some() {
-            return;
-        }
-        let Some(id) = negentropies.pending.pop_front() else { return };
-        let Some(state) = negentropies.open.get_mut(&id) else { return };
-        let turns = self.relay.syncs.turns.clone();
-        let running = match std::mem::replace(state, State::Running) {
-            State::Opened { filters, message, query } => {
-                let (reader, scope) = (self.relay.reader.clone(), self.scope.clone());
-                let viewer = self.viewer.load_full();
-                let capacity = self.relay.syncs.capacity_for(self.rates.as_deref());
-                let max = self.relay.syncs.max;
-                tasks::spawn_owned("reconciliation", async move {
-                    let limit = |filter: &Filter| {
-                        filter.limit.map_or(max, |limit| usize::try_from(limit).unwrap_or(max))
-                    };
-                    let needed = filters.iter().map(limit).fold(0, usize::saturating_add).min(max);
-                    let room = capacity.take(needed).await?;
-                    let turn = match &query {
-                        Some(query) => query.turn().await,
-                        None => None,
-                    };
-                    let mut ids = Vec::new();
-                    for filter in filters {
-                        match reader.ids(filter, scope.clone(), viewer.clone(), max).await {
-                            Ok(nostr_gateway_pipeline::IdSet::All(more)) => {
-                                ids = union(ids, more).await?
-                            }
-                            Ok(nostr_gateway_pipeline::IdSet::TooMany) => {
-                                return Err(too_many(max));
-                            }
-                            Err(error) => {
-                                tracing::error!(%error, "the ids to reconcile could not be read");
-                                return Err(Reason::error("the query could not be answered"));
-                            }
-                        }
-                        if ids.len() > max {
-                            return Err(too_many(max));
-                        }
+        let Some(mut negentropies) = self.negentropies.take() else { return };
+        let Reconciliations { open, first_messages, further_messages } = &mut *negentropies;
+        for queue in [first_messages, further_messages] {
+            if queue.running.is_none()
+                && let Some(id) = queue.pending.pop_front()
+                && let Some(state) = open.get_mut(&id)
+            {
+                let running = match std::mem::replace(state, State::Running) {
+                    State::Opened(request) => self.spawn_first_answer(request),
+                    State::Continued { set, message } => {
+                        let turns = self.relay.syncs.turns.clone();
+                        tasks::spawn_owned("reconciliation", answer(turns, set, message))
                     }
-                    drop((turn, query));
-                    answer_first(turns, room, ids, message).await
-                })
+                    State::Running | State::Answered { .. } => continue,
+                };
+                queue.running = Some((id, running));
             }
-            State::Continued { set, message } => {
-                tasks::spawn_owned("reconciliation", answer(turns, set, message))
+        }
+        self.negentropies = Some(negentropies);
+    }
+
+    /// Reads the ids for a request, and answers its message.
+    fn spawn_first_answer(&self, request: Request) -> OwnedTask<Answer> {
+        let Request { mut filters, message, query, .. } = request;
+        let relay = self.relay.clone();
+        let scope = self.scope.clone();
+        let viewer = self.viewer.load_full();
+        let capacity = relay.syncs.capacity_for(self.rates.as_deref());
+        let max = relay.syncs.max;
+        tasks::spawn_owned("reconciliation", async move {
+            let limit = |filter: &Filter| {
+                filter.limit.map_or(max, |limit| usize::try_from(limit).unwrap_or(max))
+            };
+            let needed = filters.iter().map(limit).fold(0, usize::saturating_add).min(max);
+            let permit = capacity.take(needed).await?;
+            let turn = match &query {
+                Some(query) => query.turn().await,
+                None => None,
+            };
+            let state = relay.rooms.take_state(&scope, &mut filters);
+            let mut ids = Ids::from_iter(state.iter().map(|event| (event.created_at, event.id)));
+            for filter in filters {
+                match relay.reader.ids(filter, scope.clone(), viewer.clone(), max).await {
+                    Ok(nostr_gateway_pipeline::IdSet::All(more)) => ids = union(ids, more).await?,
+                    Ok(nostr_gateway_pipeline::IdSet::TooMany) => return Err(too_many(max)),
+                    Err(error) => {
+                        tracing::error!(%error, "the ids to reconcile could not be read");
+                        return Err(Reason::error("the query could not be answered"));
+                    }
+                }
+                if ids.len() > max {
+                    return Err(too_many(max));
+                }
             }
-            State::Running | State::Answered { .. } => return,
-        };
-        negentropies.running = Some((id, running));
+            drop((turn, query));
+            answer_first(relay.syncs.turns.clone(), permit, ids, message).await
+        })
     }
 
     pub(super) async fn reconciled(&mut self, reconciled: Reconciled) -> Result<(), SessionEnd> {
@@ -262,6 +304,11 @@ impl Session {
         };
         self.send(text).await
     }
+}
+
+fn size_of_values(filter: &Filter) -> usize {
+    let texts = filter.tags.iter().flat_map(|(_, values)| values);
+    filter.values() * size_of::<EventId>() + texts.map(String::len).sum::<usize>()
 }
 
 type Ids = Vec<(u64, EventId)>;

@@ -81,6 +81,9 @@ impl Session {
             self.record_refusal(&event, Cause::Limit, &limited.reason);
             return self.refuse_or_close(limited).map(Some);
         }
+        if let Some(reason) = self.refusal_for_room(&event) {
+            return Ok(Some(reason));
+        }
         let (id, bytes) = (event.id, event.json().len());
         self.bytes_in_flight += bytes;
         if let Origin::Client { viewer, .. } = &mut self.origin {

@@ -93,6 +93,11 @@ impl Session {
         if filters.iter().any(|filter| self.needs_auth_for(filter)) {
             self.challenge().await?;
         }
+        // Before the room's state is read, so that no change of it is missed.
+        let ephemerals_after = Some(self.feed.ephemeral_position());
+        for event in self.relay.rooms.take_state(&self.scope, &mut filters) {
+            self.out.event(&id, event.json()).await?;
+        }
         self.generation += 1;
         let interest = Interest {
             filters,
@@ -101,7 +106,6 @@ impl Session {
             owners: self.relay.owners.clone(),
         };
         let (interest, generation) = (Arc::new(interest), self.generation);
-        let ephemerals_after = Some(self.feed.ephemeral_position());
         let subscription =
             Subscription { interest, generation, ephemerals_after, _permits: permits };
         self.open.insert(id.clone(), subscription);
@@ -317,8 +321,11 @@ impl Session {
                 if let Ok(stored) = self.relay.reader.origins(ids).await {
                     let now = unix_now();
                     pending.retain(|Delivery { event, .. }| {
+                        // Of the events about a room, a subscription gets only the gateway's own.
+                        let is_never_stored = event.class() == Class::Ephemeral
+                            || self.viewer.load().room_managed_by(event).is_some();
                         !event.is_expired(now)
-                            && (event.class() == Class::Ephemeral || stored.contains_key(&event.id))
+                            && (is_never_stored || stored.contains_key(&event.id))
                     });
                 }
                 since = Some(Instant::now());

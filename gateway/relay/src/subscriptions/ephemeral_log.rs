@@ -3,13 +3,22 @@
 //! A subscription becomes live only after its EOSE. It finds the stored events since its REQ in the event log,
 //! and the ephemeral ones here. Remote signers (NIP-46) answer within that time.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
-use nostr_gateway_pipeline::EphemeralEvent;
+use nostr_gateway_pipeline::Reach;
+use nostr_gateway_protocol::{Event, TopicName};
 
 const MAX_EVENTS: usize = 256;
 /// In bytes of JSON. The newest event is kept even if it is larger.
 const MAX_BYTES: usize = 1 << 20;
+
+/// An ephemeral event, or a new version of a room's state.
+#[derive(Clone)]
+pub(super) struct Unstored {
+    pub event: Arc<Event>,
+    pub topics: Arc<[TopicName]>,
+    pub reach: Reach,
+}
 
 /// The number of ephemeral events that had been delivered at some time.
 #[derive(Debug, Clone, Copy, Default)]
@@ -18,7 +27,7 @@ pub struct EphemeralPosition(u64);
 #[derive(Default)]
 pub(super) struct EphemeralLog {
     /// Oldest first.
-    events: VecDeque<EphemeralEvent>,
+    events: VecDeque<Unstored>,
     bytes: usize,
     head: EphemeralPosition,
 }
@@ -28,7 +37,7 @@ impl EphemeralLog {
         self.head
     }
 
-    pub fn push(&mut self, ephemeral: EphemeralEvent) {
+    pub fn push(&mut self, ephemeral: Unstored) {
         self.bytes += ephemeral.event.json().len();
         while (self.events.len() >= MAX_EVENTS || self.bytes > MAX_BYTES)
             && let Some(oldest) = self.events.pop_front()
@@ -40,7 +49,7 @@ impl EphemeralLog {
     }
 
     /// The events after `position` that are still kept, oldest first.
-    pub fn after(&self, position: EphemeralPosition) -> Vec<EphemeralEvent> {
+    pub fn after(&self, position: EphemeralPosition) -> Vec<Unstored> {
         let count = usize::try_from(self.head.0 - position.0).unwrap_or(usize::MAX);
         self.events.range(self.events.len().saturating_sub(count)..).cloned().collect()
     }
@@ -48,18 +57,17 @@ impl EphemeralLog {
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_pipeline::{Audience, Origin, Reach};
-    use nostr_gateway_protocol::{VerifiedEvent, test_events::Author};
+    use nostr_gateway_pipeline::Audience;
+    use nostr_gateway_protocol::test_events::Author;
 
     use super::*;
 
-    fn ephemeral(created_at: u64, bytes: usize) -> EphemeralEvent {
+    fn ephemeral(created_at: u64, bytes: usize) -> Unstored {
         let event = Author::new(1).sign(created_at, 20_001, &[], &"x".repeat(bytes));
-        EphemeralEvent {
-            event: VerifiedEvent::verify(event).unwrap(),
+        Unstored {
+            event: event.into(),
             topics: Vec::new().into(),
             reach: Reach::first(Audience::Public),
-            origin: Origin::Upstream { stream: "s".into(), url: "wss://a".into() },
         }
     }
 

@@ -240,7 +240,7 @@ impl Feed {
         drop(registry);
         let ephemerals = (ephemerals.iter().flatten())
             .filter(|passed| !passed.event.is_expired(now) && interest.wants_ephemeral(passed))
-            .map(|passed| passed.event.shared().clone());
+            .map(|passed| passed.event.clone());
         Some(missed.into_iter().map(|entry| entry.event).chain(ephemerals).collect())
     }
 

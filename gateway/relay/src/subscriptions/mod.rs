@@ -12,15 +12,17 @@ mod registry;
 use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
-    EphemeralEvent, EventReader, LogEntry, Owners, Scope, SharedViewer, StoreError,
+    Audience, EphemeralEvent, EventReader, LogEntry, Owners, Previous, Reach, Scope, SharedViewer,
+    StoreError,
 };
-use nostr_gateway_protocol::{Event, Filter};
+use nostr_gateway_protocol::{Event, Filter, TopicName, room};
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 pub use ephemeral_log::EphemeralPosition;
+use ephemeral_log::Unstored;
 use feed::DeliveryQueue;
 pub use feed::{Delivery, DirectWriteResult, DirectWriter, Feed, FeedBatch, Lagged};
 use registry::Registry;
@@ -50,8 +52,11 @@ impl Interest {
 
     fn wants_unexpired(&self, entry: &LogEntry) -> bool {
         let LogEntry { event, reach, topic, .. } = entry;
-        let wants = self.matches(event)
-            && self.viewer.load().receives(&self.scope, event, reach, topic.as_slice());
+        let wants = self.matches(event) && {
+            let viewer = self.viewer.load();
+            viewer.receives(&self.scope, event, reach, topic.as_slice())
+                && viewer.room_managed_by(event).is_none()
+        };
         if wants {
             self.owners.record_fetched(event);
         }
@@ -63,10 +68,14 @@ impl Interest {
         self.filters.iter().any(|filter| filter.words().is_none() && filter.matches(event))
     }
 
-    /// Whether to deliver an ephemeral event to this subscription.
-    fn wants_ephemeral(&self, passed: &EphemeralEvent) -> bool {
-        let EphemeralEvent { event, reach, topics, .. } = passed;
-        self.matches(event) && self.viewer.load().receives(&self.scope, event, reach, topics)
+    /// Whether to deliver an event that is not stored to this subscription.
+    fn wants_ephemeral(&self, Unstored { event, reach, topics }: &Unstored) -> bool {
+        let matches = if room::is_state(event.kind) {
+            self.filters.iter().any(|filter| room::asks_for_state(filter) && filter.matches(event))
+        } else {
+            self.matches(event)
+        };
+        matches && self.viewer.load().receives(&self.scope, event, reach, topics)
     }
 }
 
@@ -105,9 +114,8 @@ impl Subscriptions {
                     }
                 }
                 passed = ephemerals.recv(), if ephemeral_open => match passed {
-                    Ok(passed) => {
-                        let touched = self.lock().deliver_ephemeral(passed, unix_now());
-                        flush_queues(touched);
+                    Ok(EphemeralEvent { event, topics, reach, .. }) => {
+                        self.deliver_unstored(Unstored { event: event.shared().clone(), topics, reach });
                     }
                     Err(broadcast::error::RecvError::Lagged(lost)) => {
                         tracing::warn!(lost, "dropped ephemeral events: queue full");
@@ -116,6 +124,17 @@ impl Subscriptions {
                 },
             }
         }
+    }
+
+    /// Delivers a new version of a room's state, only at the URL of its topic.
+    pub(crate) fn deliver_room_state(&self, topic: &TopicName, event: Arc<Event>) {
+        let reach = Reach::after(Previous::Same, Audience::Private);
+        self.deliver_unstored(Unstored { event, topics: [topic.clone()].into(), reach });
+    }
+
+    fn deliver_unstored(&self, unstored: Unstored) {
+        let touched = self.lock().deliver_ephemeral(unstored, unix_now());
+        flush_queues(touched);
     }
 
     async fn catch_up(&self, head: nostr_gateway_pipeline::Seq) -> Result<(), StoreError> {

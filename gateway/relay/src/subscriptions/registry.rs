@@ -5,12 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_pipeline::{EphemeralEvent, LogEntry, Seq};
+use nostr_gateway_pipeline::{LogEntry, Seq};
 use nostr_gateway_protocol::Event;
 
 use super::{
     Interest,
-    ephemeral_log::EphemeralLog,
+    ephemeral_log::{EphemeralLog, Unstored},
     feed::{Delivery, DeliveryQueue, DirectWriter, Lagged},
     index::{Index, Slot},
 };
@@ -168,14 +168,10 @@ impl Registry {
     }
 
     /// Delivers an ephemeral event.
-    pub fn deliver_ephemeral(
-        &mut self,
-        passed: EphemeralEvent,
-        now: u64,
-    ) -> Vec<Arc<DeliveryQueue>> {
+    pub fn deliver_ephemeral(&mut self, passed: Unstored, now: u64) -> Vec<Arc<DeliveryQueue>> {
         if !passed.event.is_expired(now) {
             let wants = |live: &Live| live.interest.wants_ephemeral(&passed);
-            self.offer(passed.event.shared(), None, wants);
+            self.offer(&passed.event, None, wants);
             self.ephemerals.push(passed);
         }
         std::mem::take(&mut self.touched)

@@ -8,10 +8,11 @@ use std::{
     io::{self, IsTerminal},
 };
 
+use tracing::{Level, Metadata};
 use tracing_subscriber::{
     EnvFilter,
     field::RecordFields,
-    filter::ParseError,
+    filter::{ParseError, filter_fn},
     fmt::format::{DefaultFields, FormatFields, Writer},
     layer::SubscriberExt,
     util::SubscriberInitExt,
@@ -65,7 +66,10 @@ pub(super) fn init(format: LogFormat) -> Result<(), LoggingError> {
         return init_with(filter);
     }
     json::print_panics();
-    let logger = tracing_subscriber::registry().with(json::JsonLayer).with(filter);
+    let logger = tracing_subscriber::registry()
+        .with(json::JsonLayer)
+        .with(filter)
+        .with(filter_fn(has_no_content));
     logger.with(crate::gossip::HideDroppedEndpoint).try_init().map_err(|_| LoggingError::Twice)
 }
 
@@ -106,9 +110,15 @@ fn init_with(filter: EnvFilter) -> Result<(), LoggingError> {
         .with_writer(log_queue::writer)
         .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
         .finish()
+        .with(filter_fn(has_no_content))
         .with(crate::gossip::HideDroppedEndpoint)
         .try_init()
         .map_err(|_| LoggingError::Twice)
+}
+
+/// False for the traces of the websocket library, which have whole messages with private notes and their secret links.
+fn has_no_content(line: &Metadata<'_>) -> bool {
+    *line.level() != Level::TRACE || !line.target().contains("tungstenite")
 }
 
 /// Escapes the messages and fields of events and spans. Indents their further lines, so that foreign text

@@ -37,6 +37,9 @@ pub struct SiteChange {
     /// For a guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
+    /// The link or the address with which this site or guest opens the topic's room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<String>,
 }
 
 pub struct Sites {
@@ -123,7 +126,7 @@ impl Sites {
             has_changed |=
                 self.store.confirm_access(Some(ReadRight::in_topic(&name, &site))).await?;
         }
-        Ok(SiteChange { name, origin: site, already: !has_changed, url: None })
+        Ok(SiteChange { name, origin: site, already: !has_changed, url: None, room: None })
     }
 
     pub fn status(&self) -> Vec<SiteStatus> {

@@ -44,7 +44,7 @@ fn add_commands(replies: &mut Replies) {
     add!(add:
         status::Status, status::Peers, problem::ProblemRetry, problem::ProblemDismiss,
         topic::TopicCreate, topic::TopicJoin, topic::TopicShow, topic::TopicLeave, topic::TopicLink,
-        topic::TopicDiscover, topic::TopicInvite, topic::TopicMembers, topic::TopicRemove,
+        topic::TopicDiscover, topic::TopicInvite, topic::TopicMembers, topic::TopicRemove, topic::TopicRoom,
         topic::TopicConfirm, topic::TopicAllow, topic::TopicDisallow, topic::TopicModerators,
         owner::OwnerList, owner::OwnerAdd, owner::OwnerRemove, owner::InboxOn, owner::InboxOff,
         owner::lists::Lists, owner::lists::RestoreList, owner::sharing::Where,

@@ -7,6 +7,7 @@ mod members;
 mod moderators;
 mod private;
 mod retire;
+mod room;
 mod sync;
 mod text;
 
@@ -24,6 +25,7 @@ pub use private::{
     TopicAllow, TopicDisallow, TopicExportAdmin, TopicImportAdmin, TopicInvite, TopicRotate,
 };
 pub use retire::CanRetire;
+pub use room::TopicRoom;
 pub use sync::{Comparisons, TopicSync};
 pub(super) use text::table_of;
 
@@ -45,6 +47,7 @@ pub const ALL: &[Entry] = &[
     entry::<TopicList>(""),
     entry::<TopicDiscover>(""),
     entry::<TopicShow>("`name`"),
+    entry::<TopicRoom>("`name`"),
     entry::<TopicPeers>("`name`"),
     entry::<TopicSync>("`name`"),
     entry::<CanRetire>(""),
@@ -87,10 +90,13 @@ fn strangers_since(gateway: &Context, topic: &TopicStatus) -> Result<Option<u64>
 
 /// The URL of the topic for local clients.
 fn url(gateway: &Context, name: &TopicName) -> Result<String, CommandError> {
+    Ok(format!("{}/topic/{}", gateway.running()?.relay, percent_encoded(name.as_str())))
+}
+
+fn percent_encoded(text: &str) -> String {
     const ESCAPED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    let name = utf8_percent_encode(name.as_str(), ESCAPED);
-    Ok(format!("{}/topic/{name}", gateway.running()?.relay))
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -138,6 +144,8 @@ pub struct TopicDetails {
     agreement: sync::Agreement,
     #[serde(skip_serializing_if = "Option::is_none")]
     private: Option<PrivateStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    room: Option<room::RoomLinks>,
 }
 
 impl Command for TopicShow {
@@ -156,6 +164,7 @@ impl Command for TopicShow {
             peers,
             former_peers,
             private: gossip.membership().private_status(name),
+            room: room::RoomLinks::of(gateway, name)?,
         })
     }
 

@@ -5,7 +5,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{members::Members, moderators, name, status};
+use super::{
+    members::Members,
+    moderators, name,
+    room::{self, RoomLinks},
+    status,
+};
 use crate::{
     app::SiteChange,
     commands::{
@@ -293,8 +298,12 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
                     .next()
                     .unwrap_or_else(|| running.relay.clone());
             }
-            changed.url =
-                Some(super::url(gateway, &self.name)?.replacen(&running.relay, &relay, 1));
+            let url = super::url(gateway, &self.name)?.replacen(&running.relay, &relay, 1);
+            changed.room = room::address(gateway, &self.name, &url)?;
+            changed.url = Some(url);
+        } else if ALLOW {
+            let links = RoomLinks::of(gateway, &self.name)?;
+            changed.room = links.map(|links| links.for_site(&changed.origin));
         }
         Ok(changed)
     }
@@ -309,19 +318,23 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
         Some(Role::Operator)
     }
 
-    fn text(&self, SiteChange { name, origin, url, .. }: &SiteChange) -> String {
+    fn text(&self, SiteChange { name, origin, url, room, .. }: &SiteChange) -> String {
         let url = url
             .as_ref()
             .map(|url| format!("{}\n{}", escaped(url), qr_code(url)))
             .unwrap_or_default();
+        let room = room.as_ref().map(|room| format!("its room: {room}\n")).unwrap_or_default();
         format!(
-            "{origin} may {}use {}\n{url}",
+            "{origin} may {}use {}\n{url}{room}",
             if ALLOW { "" } else { "not " },
             escaped(name.as_str())
         )
     }
 
     fn advice(&self, reply: &SiteChange) -> Option<String> {
+        if ALLOW && let Some(warning) = room::warning(&reply.origin) {
+            return Some(warning);
+        }
         let text = "Warning: ws:// is not encrypted. Without relay.url, this is the port for phones, which is open now; \
                     `nostr-gateway phone off` closes it.";
         reply.url.as_ref().filter(|url| url.starts_with("ws://")).map(|_| text.to_owned())

@@ -41,7 +41,7 @@ fn state(topic: &TopicStatus) -> String {
 }
 
 pub fn details(details: &TopicDetails) -> String {
-    let TopicDetails { topic, url, peers, former_peers, strangers_since, agreement, private } =
+    let TopicDetails { topic, url, peers, former_peers, strangers_since, agreement, private, room } =
         details;
     let first = topic.first_neighbor_ms.map(|ms| format!("after {ms} ms"));
     let mut rows = vec![
@@ -67,6 +67,7 @@ pub fn details(details: &TopicDetails) -> String {
         vec![plain(method).replace('_', " "), tried, found, took, result]
     }));
     let mut parts = vec![fields(15, rows)];
+    parts.extend(room.as_ref().map(|room| room.text(&topic.name)));
     if !methods.is_empty() {
         parts.push(table(&["DISCOVERY", "TRIED", "FOUND", "TOOK", "RESULT"], &methods));
     }

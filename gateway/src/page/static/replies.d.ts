@@ -15,6 +15,7 @@ declare namespace Reply {
 		"topic_invite": Invited;
 		"topic_members": Members;
 		"topic_remove": Members;
+		"topic_room": RoomDetails;
 		"topic_confirm": Members;
 		"topic_allow": SiteChange;
 		"topic_disallow": SiteChange;
@@ -697,6 +698,28 @@ declare namespace Reply {
 		write_relays: Array<string>;
 	};
 	type ReviewList = Record<string, unknown>;
+	type RoomClient = {
+		caveat: string;
+		is_allowed: boolean;
+		link: string;
+		name: string;
+		reveals: string;
+		site: string;
+	};
+	type RoomDetails = {
+		members: Array<RoomMember>;
+		room: RoomLinks;
+	};
+	type RoomLinks = {
+		address: string;
+		clients: Array<RoomClient>;
+		id: string;
+	};
+	type RoomMember = {
+		id: string;
+		keys: Array<PublicKey>;
+		label: string;
+	};
 	type Rule = ({
 		reason: string;
 	}) & ({
@@ -761,6 +784,7 @@ declare namespace Reply {
 		already: boolean;
 		name: TopicName;
 		origin: string;
+		room?: string | null;
 		url?: string | null;
 	};
 	type SiteState = "allowed" | "requested" | "not_joined";
@@ -894,6 +918,7 @@ declare namespace Reply {
 		former_peers: Array<FormerNeighbor>;
 		peers: Array<Neighbor>;
 		private?: PrivateStatus | null;
+		room?: RoomLinks | null;
 		strangers_since: number | null;
 		topic: TopicStatus;
 		url: string;

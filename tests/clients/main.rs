@@ -111,11 +111,7 @@ const LIBRARIES: &[Library] = &[
         name: "https",
         program: Program::Node("https.mjs"),
         required: &[&["wss", "ws on loopback", "ws on another machine"]],
-        configure: |builder| {
-            // The page connects by a host name, which needs access rules.
-            let builder = builder.open_access();
-            Certificate::generate().install(builder).set("tls", "listen", r#"["127.0.0.1:0"]"#)
-        },
+        configure: with_tls,
     },
     Library {
         name: "page",
@@ -162,6 +158,20 @@ const LIBRARIES: &[Library] = &[
         program: Program::Node("page-members.mjs"),
         required: &[&["members and guests"]],
         configure: identity,
+    },
+    Library {
+        name: "page-rooms",
+        program: Program::Node("page-rooms.mjs"),
+        required: &[&[
+            "chat",
+            "via a member",
+            "nip29",
+            "notes",
+            "unread in the title",
+            "allow and open",
+            "a picture on an https site",
+        ]],
+        configure: with_tls,
     },
     Library {
         name: "page-files",
@@ -399,4 +409,10 @@ impl Program {
         command.arg(url);
         command
     }
+}
+
+fn with_tls(builder: GatewayBuilder) -> GatewayBuilder {
+    // A page that connects by a host name needs access rules.
+    let builder = builder.open_access();
+    Certificate::generate().install(builder).set("tls", "listen", r#"["127.0.0.1:0"]"#)
 }

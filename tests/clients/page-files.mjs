@@ -94,7 +94,7 @@ await check("pictures without metadata", async () => {
         await pictures.nth(2).waitFor();
         assert.deepEqual(await pictures.evaluateAll((all) => Promise.all(all.map((image) => image.decode().then(() => image.naturalWidth)))), [400, 600, 600]);
     }
-    hashes = (await inTopic({ kinds: [1] })).flatMap(({ tags }) => tags.filter(([name]) => name === "x").map(([, hash]) => hash));
+    hashes = (await inTopic({ kinds: [9] })).flatMap(({ tags }) => tags.filter(([name]) => name === "x").map(([, hash]) => hash));
     assert.equal(hashes.length, 3);
     for (const { status, text } of await Promise.all(hashes.map((hash) => download(bob, hash)))) assert.deepEqual([status, text.includes(PLACE)], [200, false]);
 });
@@ -177,7 +177,7 @@ async function postedFiles(page, text) {
     await press(page, "Post");
     await sees(note(page, text), "Another member has it");
     await note(bob, text).scrollIntoViewIfNeeded();
-    const { content } = (await inTopic({ kinds: [1] })).find(({ content }) => content.startsWith(text));
+    const { content } = (await inTopic({ kinds: [1, 9] })).find(({ content }) => content.startsWith(text));
     return Promise.all(content.match(/[\da-f]{64}/g).map(async (hash) => Buffer.from(await (await fetch(gateways[1].page + hash)).arrayBuffer())));
 }
 

@@ -61,6 +61,7 @@ await check("private conversation", async () => {
     await press(friend, "Choose them");
     await sees(friend, "2 members");
 
+    await page.getByLabel("Post as").selectOption("Note");
     await post(page, "Dinner on Friday?");
     await press(page, "Publish it here");
     await note(friend, "Dinner on Friday?").getByText("Ada", { exact: true }).waitFor();

@@ -163,6 +163,11 @@ impl Page {
             overview["withdrawals"] = json!(self.gateway.store.withdrawals());
             overview["pictures"] = json!(self.pictures);
             overview["has_owner"] = json!(!self.gateway.store.owners().all().is_empty());
+            let private = &self.gateway.private;
+            let rooms = private.names().into_iter().filter_map(|name| {
+                Some(json!({ "topic": name, "id": private.room(&name)?.id.to_string() }))
+            });
+            overview["rooms"] = rooms.collect();
         }
         Ok(overview)
     }

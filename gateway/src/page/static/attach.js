@@ -42,7 +42,7 @@ const upload = ({ blob, name }, author, progress) =>
 async function linkTo({ url, sha256 }, name) {
 	if (url.endsWith(endingOf(name))) return url;
 	const response = await requestFile(sha256 + endingOf(name), "HEAD");
-	return response.ok ? url.slice(0, -endingOf(url).length) + safeEnding(response) : url;
+	return response.ok ? url.replace(/\.\w+(?=\?|$)/g, safeEnding(response)) : url;
 }
 
 /** @type {(file: Attachment & Uploaded) => string[][]} The name of a picture is left out: it often has the time. */

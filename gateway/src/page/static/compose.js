@@ -1,14 +1,15 @@
-// Writes notes and replies. The browser's extension signs them (NIP-07), and they go to one topic, or to "/".
+// Writes notes, chat messages and replies. The browser's extension signs them (NIP-07), and they go to one topic, or to "/".
 import { attachments } from "./attach.js";
 import { mentionedIn } from "./content.js";
 import { h } from "./dom.js";
 import { isHex } from "./keys.js";
 import { allowAuthentication, signer } from "./relay.js";
 import { load, save } from "./storage.js";
-import { bdi, form, muted } from "./widgets.js";
+import { bdi, choices, form, muted } from "./widgets.js";
 
 const MAX_NOTIFIED = 20;
-const [NOTE, CHAT, PICTURE, COMMENT] = [1, 9, 20, 1111];
+export const CHAT = 9;
+const [NOTE, PICTURE, COMMENT] = [1, 20, 1111];
 export const NOTE_KINDS = [NOTE, CHAT, PICTURE, COMMENT];
 export const REPOST_KINDS = [6, 16];
 
@@ -50,6 +51,15 @@ export async function publish({ relay, isPrivate }, kind, tags, content) {
 	return event;
 }
 
+/**
+ * The tag that puts an answer, a reaction or a deletion into the group of its target (NIP-29).
+ * @type {(place: Place, target: NostrEvent) => string[][]}
+ */
+export function groupTags({ isPrivate }, { tags }) {
+	const id = tags.find(([name]) => name === "h")?.[1];
+	return isPrivate && id ? [["h", id]] : [];
+}
+
 /** @type {(content: string, parent?: NostrEvent) => string[][]} */
 function tagsFor(content, parent) {
 	const others = parent ? [parent.pubkey, ...parent.tags.filter(([name]) => name === "p").map(([, key]) => key)] : [];
@@ -75,21 +85,58 @@ function tagsFor(content, parent) {
 	return [["e", root ?? parent.id, "", "root"], ...(root ? [["e", parent.id, "", "reply"]] : []), ...keys];
 }
 
-/** @type {(place: Place, posted: (event: NostrEvent) => unknown, parent?: NostrEvent) => HTMLElement} */
+/**
+ * In a room, it writes chat or notes. Until the user chooses or types, that follows the newest message.
+ * @param {Place} place
+ * @param {(event: NostrEvent) => unknown} posted
+ * @param {NostrEvent} [parent]
+ * @returns {{element: HTMLElement, follow: (newest?: NostrEvent) => void}}
+ */
 export function composer(place, posted, parent) {
 	const text = h("textarea", {
 		name: "content",
 		rows: 2,
 		dir: "auto",
 		"aria-label": parent ? "Your reply" : "Your note",
-		placeholder: parent ? "Write a reply" : "Write a note",
+		placeholder: parent ? "Write a reply" : place.room ? "Write a message" : "Write a note",
 	});
 	// A private draft must not appear in a later public topic with the same name.
 	const draft = JSON.stringify(["draft", place.topic, place.isPrivate, parent?.id]);
 	text.value = load(draft);
 	text.oninput = () => save(draft, text.value);
 	const files = attachments(place, draft);
-	const kind = !parent || parent.kind === NOTE ? NOTE : parent.kind === CHAT ? CHAT : COMMENT;
+	const mode = h(
+		"select",
+		{ "aria-label": "Post as" },
+		choices([
+			["chat", "Chat"],
+			["note", "Note"],
+		]),
+	);
+	let isChosen = false;
+	let hasFollowed = false;
+	const noteWarning = h("span", { hidden: true }, " Group-chat clients show no notes.");
+	const showMode = () => (noteWarning.hidden = !place.room || mode.value === "chat");
+	mode.onchange = () => {
+		isChosen = true;
+		showMode();
+	};
+
+	/** @param {NostrEvent} [newest] */
+	function follow(newest) {
+		if (isChosen || (hasFollowed && text.value)) return;
+		hasFollowed = true;
+		const isChat = !newest || newest.kind === CHAT || (newest.kind !== NOTE && groupTags(place, newest).length > 0);
+		mode.value = isChat ? "chat" : "note";
+		showMode();
+	}
+
+	/** @returns {{kind: number, group: string[][]}} */
+	function destination() {
+		if (parent)
+			return { kind: [NOTE, CHAT].includes(parent.kind) ? parent.kind : COMMENT, group: groupTags(place, parent) };
+		return place.room && mode.value === "chat" ? { kind: CHAT, group: [["h", place.room]] } : { kind: NOTE, group: [] };
+	}
 	const audience = !place.topic
 		? "Public, in your default topics. The outbox, if on, sends it to relays."
 		: place.isPrivate
@@ -97,15 +144,22 @@ export function composer(place, posted, parent) {
 			: ["Public, in ", bdi(place.topic), "."];
 	const hint = muted(
 		audience,
+		noteWarning,
 		!window.nostr && " To sign it, you need a browser extension (NIP-07), such as nos2x or Alby.",
 	);
 	const element = form(
-		[text, files.element, hint, files.control],
+		[text, files.element, hint, files.control, place.room && !parent && mode],
 		parent ? "Send reply" : "Post",
 		async ({ content }) => {
+			const { kind, group } = destination();
 			const event = await files.send((urls, tags) => {
 				if (!content && urls.length === 0) throw new Error("The note is empty.");
-				return publish(place, kind, [...tagsFor(content, parent), ...tags], [content, ...urls].join("\n").trim());
+				return publish(
+					place,
+					kind,
+					[...group, ...tagsFor(content, parent), ...tags],
+					[content, ...urls].join("\n").trim(),
+				);
 			});
 			// The user may have gone on typing while the extension asked.
 			if (text.value.trim() === content) text.value = "";
@@ -126,5 +180,5 @@ export function composer(place, posted, parent) {
 	element.ondragover = (event) => (event.dataTransfer?.types.includes("Files") ? event.preventDefault() : undefined);
 	text.onkeydown = ({ key, ctrlKey, metaKey }) =>
 		key === "Enter" && (ctrlKey || metaKey) ? element.requestSubmit() : undefined;
-	return element;
+	return { element, follow };
 }

@@ -1,6 +1,6 @@
 // The notes of a topic or the timeline with their replies and reactions, its threads, and the form for a new note.
 import { ownerCommand } from "./api.js";
-import { NOTE_KINDS, REPOST_KINDS, composer, publish, threadOf } from "./compose.js";
+import { CHAT, NOTE_KINDS, REPOST_KINDS, composer, groupTags, publish, threadOf } from "./compose.js";
 import { quotedIn } from "./content.js";
 import { fill, h, replaceIfChanged } from "./dom.js";
 import { embeddedNotes } from "./embedded.js";
@@ -11,7 +11,7 @@ import { isHex } from "./keys.js";
 import { askToModerate } from "./moderate.js";
 import { noteItem } from "./notes.js";
 import { ownControls } from "./own.js";
-import { readNotes } from "./unread.js";
+import { markRead } from "./unread.js";
 import { badge, button, dialog, muted, notice, row, stack, toast, topicLink } from "./widgets.js";
 
 const MAX_THREAD_NOTES = 300;
@@ -45,12 +45,12 @@ async function restriction(id) {
 /**
  * Counts the answers to notes.
  * @param {import("./events.js").TopicEvents} events
- * @param {number[]} kinds
+ * @param {(ids: string[]) => object} filterFor
  * @param {(answer: NostrEvent) => (string | undefined)[]} notesOf
  * @param {(answers: NostrEvent[]) => string} describe
  * @returns {(id: string, element: HTMLElement) => HTMLElement} Keeps an element up to date.
  */
-function counter(events, kinds, notesOf, describe) {
+function counter(events, filterFor, notesOf, describe) {
 	/** @type {Map<string, {element: HTMLElement, hidden: boolean, textContent: string | null}[]>} With their look without answers. */
 	const labels = new Map();
 
@@ -62,7 +62,7 @@ function counter(events, kinds, notesOf, describe) {
 		}
 	}
 	const answersTo = events.follow({
-		filterFor: (ids) => ({ kinds, "#e": ids }),
+		filterFor,
 		valuesOf: notesOf,
 		isShown: (id) => labels.get(id)?.some(({ element }) => element.isConnected) ?? false,
 		changed: show,
@@ -76,6 +76,15 @@ function counter(events, kinds, notesOf, describe) {
 		return element;
 	};
 }
+
+/** @type {(events: import("./events.js").TopicEvents, filterFor: (ids: string[]) => object) => ReturnType<typeof counter>} */
+const replyCounter = (events, filterFor) =>
+	counter(
+		events,
+		filterFor,
+		(event) => Object.values(threadOf(event)),
+		({ length }) => counted(length, "reply", "replies"),
+	);
 
 /** @type {(reactions: NostrEvent[]) => string} Only the newest reaction of each person counts. */
 function describeReactions(reactions) {
@@ -111,7 +120,7 @@ async function openThread(place, id, isReplying) {
 	/** @param {NostrEvent} event */
 	function replyTo(event) {
 		reply?.remove();
-		reply = composer(place, () => reply?.remove(), event);
+		reply = composer(place, () => reply?.remove(), event).element;
 		elements.get(event.id)?.append(reply);
 		reply.querySelector("textarea")?.focus();
 	}
@@ -159,7 +168,7 @@ async function openThread(place, id, isReplying) {
 	const replies = [
 		{ kinds: NOTE_KINDS, "#e": [root, id] },
 		{ kinds: [1111], "#E": [root] },
-		{ kinds: [9], "#q": [root, id] },
+		{ kinds: [CHAT], "#q": [root, id] },
 	];
 	const filters = () => [{ ids: [root, id] }, ...replies.map((filter) => ({ ...filter, limit: MAX_THREAD_NOTES }))];
 	const closed = new AbortController();
@@ -192,11 +201,7 @@ function actions(place, event, ...controls) {
 						await publish(
 							place,
 							7,
-							[
-								["e", event.id],
-								["p", event.pubkey],
-								["k", String(event.kind)],
-							],
+							[["e", event.id], ["p", event.pubkey], ["k", String(event.kind)], ...groupTags(place, event)],
 							index ? emoji : "+",
 						);
 						picker.close();
@@ -224,18 +229,14 @@ function actions(place, event, ...controls) {
 export function conversation({ overview, signal }, { name, private: isPrivate }, timeline) {
 	const events = eventsOf(name, signal);
 	const { relay } = events;
-	const countReplies = counter(
-		events,
-		NOTE_KINDS,
-		(event) => Object.values(threadOf(event)),
-		({ length }) => counted(length, "reply", "replies"),
-	);
+	const countReplies = replyCounter(events, (ids) => ({ kinds: NOTE_KINDS, "#e": ids }));
+	const countChatReplies = replyCounter(events, (ids) => ({ kinds: [CHAT], "#q": ids }));
 	// Clients send their reactions to "/", from where they enter other topics.
 	const allEvents = eventsOf(undefined, signal);
 	const everywhere = allEvents.relay;
 	const countReactions = counter(
 		allEvents,
-		[7],
+		(ids) => ({ kinds: [7], "#e": ids }),
 		({ tags, content }) => (content === "-" ? [] : [tags.filter(([tag]) => tag === "e").at(-1)?.[1]]),
 		describeReactions,
 	);
@@ -247,8 +248,9 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 			)
 		: undefined;
 	const { filters, isMuted } = timeline ?? {};
+	const room = overview.rooms?.find(({ topic }) => topic === name)?.id;
 	/** @type {Conversation} */
-	const place = { relay, events, topic: name, isPrivate, isOperator, owners, countReactions, isMuted };
+	const place = { relay, events, topic: name, room, isPrivate, isOperator, owners, countReactions, isMuted };
 
 	/** @type {(note: NostrEvent) => Promise<string | undefined>} */
 	async function standIn(note) {
@@ -270,14 +272,18 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 		const { parent } = threadOf(event);
 		const thread = button("Thread", () => openThread(place, event.id), { style: "quiet" });
 		thread.hidden = !parent;
-		countReplies(event.id, thread);
+		(event.kind === CHAT ? countChatReplies : countReplies)(event.id, thread);
 		const reply = button("Reply", () => openThread(place, event.id, true), {
 			about: cut(event.content, 30),
 			style: "quiet",
 		});
 		const quoted = timeline ? quotedIn(event).filter((id) => id !== parent) : [];
+		const isOutside = room && event.kind === CHAT && !groupTags(place, event).some(([, id]) => id === room);
 		return noteItem(event, {
-			above: parent && embedded.answered(parent),
+			above: [
+				isOutside && muted("Written outside this room. Its author's client may show only your replies."),
+				parent && embedded.answered(parent),
+			],
 			below: [
 				quoted.slice(0, MAX_QUOTES).map((id) => embedded.whole(id, "Quotes")),
 				actions(place, event, reply, thread),
@@ -286,12 +292,16 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 			isPrivate: name ? isPrivate : undefined,
 		});
 	}
+	const draft = composer(place, posted);
 	const notes = feed(events, signal, {
 		filters,
 		item,
 		isMuted,
 		hasSearch: true,
-		showsNewest: name ? readNotes(name).add : undefined,
+		showsNewest(shown) {
+			if (name) markRead(name, shown);
+			draft.follow(shown[0]);
+		},
 	});
 	const offer = stack();
 
@@ -324,5 +334,5 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 		notes.forgetItems();
 		notes.read();
 	}
-	return { element: stack(composer(place, posted), offer, notes.element), read };
+	return { element: stack(draft.element, offer, notes.element), read };
 }

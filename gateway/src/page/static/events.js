@@ -12,23 +12,25 @@ export const MAX_EVENTS_EACH = 100;
 const MAX_FILTERS = 20;
 const OVERLAP_MS = 1000;
 
-/** @type {Map<string | undefined, {events: TopicEvents, users: number, closed: AbortController}>} By topic. */
+/** @type {Map<string, {events: TopicEvents, users: number, closed: AbortController}>} By topic and purpose. */
 const store = new Map();
 /** @type {number | undefined} */
 let knownWithdrawals;
 
 /**
- * The events of a topic, or of "/". They are dropped when the last view that uses them is closed.
- * @type {(topic: string | undefined, signal: AbortSignal) => TopicEvents}
+ * The events of a topic, or of "/". They are dropped when the last view that uses them is closed. What outlives
+ * the views names another purpose, so that it does not keep their subscriptions open.
+ * @type {(topic: string | undefined, signal: AbortSignal, purpose?: string) => TopicEvents}
  */
-export function eventsOf(topic, signal) {
+export function eventsOf(topic, signal, purpose = "views") {
+	const key = JSON.stringify([topic, purpose]);
 	const closed = new AbortController();
-	const entry = store.get(topic) ?? { events: new TopicEvents(topic, closed.signal), users: 0, closed };
-	store.set(topic, entry);
+	const entry = store.get(key) ?? { events: new TopicEvents(topic, closed.signal), users: 0, closed };
+	store.set(key, entry);
 	entry.users++;
 	onAbort(signal, () => {
 		if (--entry.users > 0) return;
-		store.delete(topic);
+		store.delete(key);
 		entry.closed.abort();
 	});
 	return entry.events;

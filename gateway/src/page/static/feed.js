@@ -51,7 +51,7 @@ export function feed(events, signal, { filters = () => [{}], item = noteItem, ha
 		const audible = shown.filter((event) => !isMuted?.(event));
 		elements = new Map(audible.map((event) => [event.id, elements.get(event.id) ?? item(event)]));
 		replaceIfChanged(list, [...elements.values()]);
-		if (!search && pages.length === 1 && !document.hidden) showsNewest?.(shown.map(({ id }) => id));
+		if (!search && pages.length === 1 && !document.hidden) showsNewest?.(shown);
 		state.show(summary());
 		older.hidden = !hasOlder;
 		newer.hidden = pages.length === 1;

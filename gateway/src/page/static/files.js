@@ -81,7 +81,7 @@ async function fetchFile(path) {
 /** @type {(file: NamedFile, link: Child) => HTMLElement} The link is shown if no member delivers the file. */
 export function fileView({ hash, url = "", alt = "" }, link) {
 	const element = h("div", { class: "file" }, aside("Loading the file…"));
-	const path = hash + endingOf(url);
+	const path = hash + endingOf(url.split("?")[0]);
 
 	/** @type {(type: string) => Promise<Blob>} */
 	async function load(type) {

@@ -16,6 +16,7 @@ import { deleteSaved } from "./storage.js";
 import { timeline } from "./timeline.js";
 import { topic } from "./topic.js";
 import { topics } from "./topics.js";
+import { tabTitle } from "./unread.js";
 import { aside, bdi, button, link, messageOf, notice, signInNotice, withCode } from "./widgets.js";
 
 const UPDATE_MS = 5000;
@@ -45,6 +46,7 @@ let sessionProblem = "";
 let lastUpdate = 0;
 let timer = 0;
 
+const setTitle = tabTitle();
 const alerts = region(
 	(/** @type {string[][]} */ all) => all.map(([tone, text]) => notice(tone, withCode(text))),
 	byId("alerts"),
@@ -102,7 +104,8 @@ function openView() {
 	const chosen = (overview.role === "visitor" ? offered : VIEWS).find((view) => view.path === named) ?? home;
 	navigation.show(offered.map((other) => ({ path: other.path, name: other.name, isCurrent: other === chosen })));
 	const joined = overview.status?.topics.find(({ name }) => name === argument);
-	const key = JSON.stringify([chosen.path, argument, overview.role, joined?.private]);
+	const room = overview.rooms?.find((other) => other.topic === argument);
+	const key = JSON.stringify([chosen.path, argument, overview.role, joined?.private, room?.id]);
 	if (current?.key === key) return current.view;
 	current?.closed.abort();
 	const closed = new AbortController();
@@ -120,9 +123,11 @@ function openView() {
 				});
 	current = { key, path: chosen.path, role: overview.role, view, closed };
 	fill(byId("view"), h("h1", {}, bdi(view.title)), view.content);
-	document.title = `${view.title} · ${about.name}`;
 	return view;
 }
+
+/** @type {(view: View) => void} */
+const showTitle = ({ title }) => setTitle(`${title} · ${about.name}`, overview.status?.topics ?? []);
 
 /** @type {(failure: unknown) => string[][]} The tones and texts of what every view begins with. */
 function alertsOf(failure) {
@@ -171,6 +176,7 @@ async function update(isPeriodic = false) {
 	applyWithdrawals(overview);
 	const before = current?.view;
 	const view = openView();
+	showTitle(view);
 	const isDue = !isPeriodic || !view.isCostly || view !== before || number % COSTLY_UPDATE_EVERY === 0;
 	// A slow view must not keep the page from noticing that the gateway is gone.
 	const updated = Promise.resolve(failure || !isDue ? undefined : view.update?.(overview)).catch(
@@ -220,7 +226,7 @@ window.addEventListener("hashchange", async () => {
 	for (const open of document.querySelectorAll("dialog")) open.close();
 	await signIn();
 	if (current && !route().path) current.path = "";
-	openView();
+	showTitle(openView());
 	byId("view").focus({ preventScroll: true });
 	scrollTo(0, 0);
 	await update();

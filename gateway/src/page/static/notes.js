@@ -3,11 +3,18 @@ import { ownerCommand } from "./api.js";
 import { noteText } from "./content.js";
 import { h } from "./dom.js";
 import { cut, plural } from "./format.js";
+import { decode } from "./keys.js";
 import { person } from "./people.js";
 import { aside, time, topicLink } from "./widgets.js";
 
 /** @type {Record<number, string>} */
 const KIND_LABELS = { 1: "", 6: ", repost", 9: ", chat", 16: ", repost", 20: ", picture", 1111: ", comment" };
+
+/** @type {(content: string, tags: string[][]) => string} A chat reply can begin with a link to its parent (NIP-C7). */
+function withoutParent(content, tags) {
+	const parent = tags.find(([name]) => name === "q")?.[1];
+	return content.replace(/^(nostr:\w+)\s+/, (all, link) => (parent && decode(link)?.hex === parent ? "" : all));
+}
 
 /** @type {(event: NostrEvent, parts?: NoteParts) => HTMLElement} */
 export function noteItem(
@@ -15,6 +22,7 @@ export function noteItem(
 	{ above, below, openNote, isPrivate, hasText = true } = {},
 ) {
 	const title = kind === 20 && tags.find(([name]) => name === "title")?.[1];
+	const text = kind === 9 ? withoutParent(content, tags) : content;
 	return h(
 		"li",
 		{ class: "note" },
@@ -22,7 +30,7 @@ export function noteItem(
 		above,
 		title && h("strong", { class: "content", dir: "auto" }, cut(title, 200)),
 		// Outside of its topic, a private note is recognized by being protected (NIP-70).
-		hasText && noteText(content, openNote, tags, isPrivate ?? tags.some(([name]) => name === "-")),
+		hasText && noteText(text, openNote, tags, isPrivate ?? tags.some(([name]) => name === "-")),
 		below,
 	);
 }

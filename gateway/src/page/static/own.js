@@ -1,6 +1,6 @@
 // The controls of the user's own notes: whether another gateway has them, and deletion.
 import { ownerCommand } from "./api.js";
-import { publish } from "./compose.js";
+import { groupTags, publish } from "./compose.js";
 import { fill, h } from "./dom.js";
 import { rereadEvents } from "./events.js";
 import { cut } from "./format.js";
@@ -56,23 +56,15 @@ function delivery({ topic, isPrivate }, id) {
 }
 
 /** @type {(place: Place, event: NostrEvent) => void} */
-const askToDelete = (place, { id, kind, pubkey }) =>
+const askToDelete = (place, event) =>
 	confirm(
 		"Delete this note?",
 		`${place.isPrivate ? "The members' gateways delete it too, with the files that no other note links." : "Other gateways are asked to delete it too."} Copies that people saved remain.`,
 		"Delete",
 		async () => {
-			if ((await signer().getPublicKey()) !== pubkey)
+			if ((await signer().getPublicKey()) !== event.pubkey)
 				throw new Error("Your extension does not have the key that signed this note.");
-			await publish(
-				place,
-				5,
-				[
-					["e", id],
-					["k", String(kind)],
-				],
-				"",
-			);
+			await publish(place, 5, [["e", event.id], ["k", String(event.kind)], ...groupTags(place, event)], "");
 			rereadEvents();
 		},
 	);

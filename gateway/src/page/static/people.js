@@ -14,6 +14,8 @@ const profiles = new Map();
 /** @type {(key: string) => void} */
 let watch = () => {};
 let mayLoadPictures = false;
+/** @type {Map<string, string[]>} The members of the open topic that say that a key writes through them. */
+let via = new Map();
 
 /**
  * Reads profiles for one view. The connection opens with the first author.
@@ -21,6 +23,7 @@ let mayLoadPictures = false;
  */
 export function startPeople({ pictures }, signal) {
 	mayLoadPictures = pictures === true;
+	via = new Map();
 	/** @type {typeof watch | undefined} */
 	let follow;
 	watch = (key) => {
@@ -88,6 +91,16 @@ function learn(pubkey, versions) {
 	for (const element of elementsOf(pubkey)) draw(element, pubkey);
 }
 
+/** @param {typeof via} membersByKey */
+export function showVia(membersByKey) {
+	const before = via;
+	via = membersByKey;
+	for (const key of new Set([...before.keys(), ...via.keys()])) {
+		if (String(before.get(key)) === String(via.get(key))) continue;
+		for (const element of elementsOf(key)) draw(element, key);
+	}
+}
+
 /**
  * A symmetric pattern in a color, both from the end of the key: vanity keys share their beginning.
  * @type {(hex: string) => SVGElement}
@@ -124,6 +137,7 @@ function draw(element, key) {
 		element,
 		hasAvatar && (image || avatar(key)),
 		name && [h("bdi", { class: "name" }, !hasAvatar && "@", name), " "],
+		!name && via.has(key) && [h("span", { class: "name via" }, "via ", h("bdi", {}, via.get(key)?.join(", "))), " "],
 		identifier("npub", key),
 	);
 	return element;

@@ -211,6 +211,10 @@ export function topic(context) {
 		isOperator &&
 		joined.private &&
 		import("./members.js").then(({ showMembers }) => showMembers(context, pause, people));
+	const clients = stack();
+	const room =
+		overview.rooms?.some((other) => other.topic === name) &&
+		import("./room.js").then(({ showRoom }) => showRoom(context, clients));
 	const connections = [
 		card("Neighbors", picture.element, peers.element, search.element),
 		isOperator && card("Synchronization", agreement.element, row(button("Synchronize and compare", synchronize))),
@@ -234,26 +238,13 @@ export function topic(context) {
 						? card("This topic", membership.element, actions.element)
 						: signInNotice("invite others, moderate or leave"),
 					members ? people : connections,
+					room && clients,
 					moderators?.element,
 					card(
 						"In other clients",
 						p("A client with this URL reads and writes only this topic:"),
 						copyable(clientUrl(name), "topic URL"),
-						joined.private && [
-							sites.element,
-							h(
-								"details",
-								{},
-								h("summary", {}, "Using it from Jumble"),
-								p(
-									"Turn on Settings → System → “Allow insecure connections”. Search for the URL, choose “Go to relay”, allow the site here, and reload Jumble. Post with “Protected” on.",
-								),
-								notice(
-									"warn",
-									"A client can also send a note to public relays by itself, which the gateway cannot prevent. Jumble does so with reactions and reposts, and with notes that are not protected. So answer and react on this page.",
-								),
-							),
-						],
+						joined.private && sites.element,
 					),
 				),
 			),
@@ -293,7 +284,11 @@ export function topic(context) {
 			actions.show({ isAdmin: reply.private?.is_admin ?? false, isAlone });
 			picture.show(here.map((peer) => ({ id: peer.id, name: peer.name, path: peer.path })));
 			peers.show(here.map((peer) => ({ ...peer, rtt_ms: Math.round(peer.rtt_ms ?? 0) })));
-			await Promise.all([members && members.then((update) => update()), moderators?.update()]);
+			await Promise.all([
+				members && members.then((update) => update()),
+				room && room.then((update) => update(names)),
+				moderators?.update(),
+			]);
 		},
 	};
 }

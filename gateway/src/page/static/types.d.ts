@@ -53,6 +53,7 @@ interface Overview {
 	withdrawals?: number;
 	pictures?: boolean;
 	has_owner?: boolean;
+	rooms?: { topic: string; id: string }[];
 }
 /** The generated replies, with the parts that are free-form JSON in Rust, and those that the page gets shortened. */
 type Commands = With<
@@ -123,7 +124,7 @@ interface FeedOptions {
 	filters?: () => object[];
 	item?: (event: NostrEvent) => HTMLElement;
 	hasSearch?: boolean;
-	showsNewest?: (ids: string[]) => void;
+	showsNewest?: (notes: NostrEvent[]) => void;
 	isMuted?: (event: NostrEvent) => boolean;
 }
 interface Mutes {
@@ -197,6 +198,8 @@ interface Place {
 	isOperator: boolean;
 	/** Only a conversation has this and the following. */
 	owners?: Promise<Owner[]>;
+	/** The id of the topic's room. */
+	room?: string;
 	isMuted?: (event: NostrEvent) => boolean;
 	countReactions?: (id: string, element: HTMLElement) => HTMLElement;
 }

@@ -235,12 +235,16 @@ class Gateway:
             return reply.status, reply.read()
 
     def upload(self, key: Key, body: bytes) -> str:
+        self.upload_for_link(key, body)
+        return hashlib.sha256(body).hexdigest()
+
+    def upload_for_link(self, key: Key, body: bytes) -> str:
         digest = hashlib.sha256(body).hexdigest()
         token = key.sign(24242, self.now(), [["t", "upload"], ["x", digest], ["expiration", str(self.now() + 600)]])
         header = f"Nostr {b64encode(json.dumps(token).encode()).decode()}"
         status, text = self.http("PUT", "/upload", body, Authorization=header)
         assert status == 200, f"{self} refused an upload: {status} {text!r}"
-        return digest
+        return json.loads(text)["url"]
 
     def has_file(self, digest: str) -> bool:
         return (self.data / "files" / digest).exists()

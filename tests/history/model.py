@@ -5,9 +5,9 @@ from enum import Enum
 from typing import Any, Optional
 
 PROFILE, NOTE, FOLLOWS, DELETION, VANISH, ARTICLE = 0, 1, 3, 5, 62, 30023
-REACTION, COMMENT, RELAY_LIST, DRAFT = 7, 1111, 10002, 31234
+REACTION, CHAT, COMMENT, RELAY_LIST, DRAFT = 7, 9, 1111, 10002, 31234
 REQUESTS, PROFILES, ANSWERS = (DELETION, VANISH), (PROFILE, RELAY_LIST), (NOTE, REACTION, COMMENT)
-POSTS = (*ANSWERS, ARTICLE)
+POSTS = (*ANSWERS, ARTICLE, CHAT)
 # The name of the outside relay and of its only topic, and the hashtag that the bridge selects.
 RELAY, HASHTAG = "relay", "bridged"
 # The same for the faulty relay, which has no topics.

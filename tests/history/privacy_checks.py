@@ -134,6 +134,16 @@ def crowded_out(world: World) -> Iterator[Case]:
     return observed(world, "crowded_out")
 
 
+def wrong_room(world: World) -> Iterator[Case]:
+    """The room has one id everywhere and always. Exactly its readers get its state, and no client changes that."""
+    return observed(world, "wrong_room")
+
+
+def wrong_link(world: World) -> Iterator[Case]:
+    """The secret of a link counts exactly while its message exists, and a site is allowed."""
+    return observed(world, "wrong_link")
+
+
 def served_damage(world: World) -> Iterator[Case]:
     """A client gets the right bytes of a file, or none."""
     return observed(world, "served_damage")
@@ -148,4 +158,4 @@ ALWAYS = [told_id, told_key, told_admitted, told_hash, used_private_list]
 # These read what operations have recorded.
 RECORDED = [read_by_removed, read_other_topic, refused_holder, unpaused_admin, passed_on, unannounced_wait]
 RECORDED += [restored_grant, dropped_wait, unreviewed, unshared, still_hidden, crowded_out]
-RECORDED += [served_damage, false_retirement]
+RECORDED += [served_damage, false_retirement, wrong_room, wrong_link]

@@ -14,6 +14,7 @@ import member_operations as members
 import operations as op
 import problem_operations as problems
 import review_operations as reviews
+import room_operations as rooms
 import timeline_operations as timelines
 from faulty_relay import Fault
 from gateways import Gateway, happens_within, wait_until
@@ -145,12 +146,12 @@ def removals(world: World) -> None:
     desktop, laptop, server, phone, _ = world.gateways
     do(world, phone, op.add_policy, op.backup, op.end_policy, op.restore)
     do(world, laptop, members.shift_clock)
-    do(world, server, answers.club_note, access.grant_access)
-    do(world, desktop, access.grant_access, access.revoke_access)
+    do(world, server, answers.club_note, access.grant_access, rooms.chat, rooms.chat_picture)
+    do(world, desktop, access.grant_access, access.revoke_access, rooms.chat_picture)
     do(world, desktop, members.remove_member)
     world.await_same_members(laptop)
     do(world, laptop, members.rejoin_with_old_invite)
-    do(world, server, members.leave_and_restore, members.restore_on_new_machine)
+    do(world, server, members.leave_and_restore, members.restore_on_new_machine, rooms.chat, rooms.chat_picture)
     do(world, desktop, members.restore_among_removed, access.confirm_access)
 
 

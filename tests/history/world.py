@@ -86,6 +86,7 @@ class World:
         self.wait_reports: list[WaitReport] = []
         self.status_reports: list[StatusReport] = []
         self.resolutions: list[Resolution] = []
+        self.room_ids: set[str] = set()
         self.readings: list[Reading] = []
         # By the name of the check that reads them.
         self.observations: defaultdict[str, list[Observation]] = defaultdict(list)

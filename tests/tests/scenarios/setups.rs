@@ -128,14 +128,16 @@ async fn a_blocked_log_drops_lines_and_stops_nothing() {
         .unwrap();
     let relay =
         line_with(&mut BufReader::new(gateway.stdout.take().unwrap()).lines(), "ws://").await;
-    let (mut client, author) =
-        (RawClient::connect(relay.split(' ').next_back().unwrap()).await, Keys::generate());
-    for _ in 0..2_000 {
-        client.count(&[json!({})]).await;
+    let url = relay.split(' ').next_back().unwrap();
+    // Each connection logs its beginning and its end. Their own address leaves the ports of other tests free.
+    for _ in 0..5_000 {
+        RawClient::connect_from([127, 0, 0, 77], url).await.count(&[json!({})]).await;
     }
-    client.publish_accepted(&events::note(&author, "still here")).await;
-    line_with(&mut BufReader::new(gateway.stderr.take().unwrap()).lines(), "dropped log lines")
-        .await;
+    let note = events::note(&Keys::generate(), "still here");
+    RawClient::connect(url).await.publish_accepted(&note).await;
+    let mut log = BufReader::new(gateway.stderr.take().unwrap()).lines();
+    let reported = line_with(&mut log, "dropped log lines");
+    tokio::time::timeout(crate::private_people::SOON, reported).await.expect("lines were dropped");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use nostr_gateway_tests::{Gateway, RawClient, events, free_port, poll_until};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
@@ -62,6 +63,33 @@ async fn invite_peers_are_a_discovery_method() {
     assert!(done["attempts"].as_u64() > failed["attempts"].as_u64(), "{done}");
     assert_eq!((&done["neighbors"], &done["error"]), (&json!(1), &json!(why)), "{done}");
     assert_eq!(b.metric(r#"nostr_gateway_neighbors_found_total{by="invite""#).await, 1);
+}
+
+/// B and C know no address, so they have to wait until A connects. They can learn of each other only through A.
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_were_dialed_first_meet_each_other() {
+    let mut a = home(None).await;
+    let text = invite(&a, false).await;
+    let mut members = Vec::new();
+    for name in ["B", "C"] {
+        let bind = format!("\"127.0.0.1:{}\"", free_port());
+        let member = builder(name, None).set("endpoint", "bind", &bind).start().await;
+        member.command(&["topic", "join", &text]).await.assert_success();
+        remembers(&a, &member).await;
+        members.push(member);
+    }
+    assert!(a.interrupt().await.success());
+    for member in &mut members {
+        assert!(member.interrupt().await.success());
+        let database = rusqlite::Connection::open(member.data_dir().join("gateway.db")).unwrap();
+        database.execute("DELETE FROM peers", []).unwrap();
+    }
+
+    let members = join_all(members.into_iter().map(Gateway::restart)).await;
+    let _a = a.restart().await;
+    for member in &members {
+        member.wait_for_neighbors("den", 2, SOON).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -187,7 +187,7 @@ impl PrivateTopicActor {
                         private_topic.far.notify_one();
                     }
                 }
-                Ok(()) = neighbor_count.changed() => {}
+                Ok(()) = neighbor_count.changed() => announce_if_needed(private_topic, &mut swarms),
                 () = private_topic.withdrawn.notified() => reconcile_again(parts),
                 () = private_topic.unsaved.notified() => save_at = Instant::now(),
                 entries = log.read() => writers.record(&entries),
@@ -206,7 +206,7 @@ impl PrivateTopicActor {
                     match met {
                         Ok(()) if was_for_introduction && newest_neighbors(&swarms).len() >= LOW_NEIGHBORS => {}
                         Ok(()) => {
-                            if let Some(epoch_swarm) = swarms.epoch_swarms.last() {
+                            if let Some(epoch_swarm) = swarms.epoch_swarms.last_mut() {
                                 let by = parts.state.found_by(&peer);
                                 epoch_swarm.state.found(peer, by.unwrap_or(FoundBy::Member));
                                 epoch_swarm.join(peer);
@@ -223,6 +223,7 @@ impl PrivateTopicActor {
                     no_tick_before = tick(private_topic, Instant::now() >= no_renewal_before).await;
                 }
                 () = sleep_until(next_round_at) => {
+                    announce_if_needed(private_topic, &mut swarms);
                     let neighbors = newest_neighbors(&swarms);
                     let pause = match neighbors.len() {
                         _ if rounds_done < INITIAL_ROUNDS => INITIAL_ROUND_DELAY * (rounds_done + 1),
@@ -324,6 +325,16 @@ async fn follow(private_topic: &PrivateTopic, parts: &SwarmContext, swarms: &mut
         epoch_swarm.leave().await;
     }
     is_new
+}
+
+/// Makes this gateway known in the newest swarm, if it has few neighbors there and could have more.
+fn announce_if_needed(private_topic: &PrivateTopic, swarms: &mut Swarms) {
+    let wanted = private_topic.others().len().min(LOW_NEIGHBORS);
+    if let Some(newest) = swarms.epoch_swarms.last_mut()
+        && newest.state.neighbors().len() < wanted
+    {
+        newest.announce_once();
+    }
 }
 
 /// Reconciles with the neighbors, as if they were new.

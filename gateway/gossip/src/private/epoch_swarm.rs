@@ -53,6 +53,7 @@ pub struct EpochSwarm {
     pub epoch: EpochId,
     pub state: Arc<TopicState>,
     join: mpsc::Sender<Vec<EndpointId>>,
+    has_sent_join: bool,
     place: PublishTarget,
     tasks: Tasks,
 }
@@ -111,7 +112,7 @@ impl SwarmContext {
             state: state.clone(),
             seal,
         };
-        EpochSwarm { epoch, state, join, place, tasks }
+        EpochSwarm { epoch, state, join, has_sent_join: false, place, tasks }
     }
 }
 
@@ -121,9 +122,27 @@ impl EpochSwarm {
     }
 
     /// Joins a peer after its handshake. If the queue is full, a later handshake tries again.
-    pub fn join(&self, peer: EndpointId) {
+    pub fn join(&mut self, peer: EndpointId) {
         if !self.state.neighbors().contains(&peer) {
-            let _ = self.join.try_send(vec![peer]);
+            self.send_join(peer);
+        }
+    }
+
+    /// Sends a join to a neighbor, if all neighbors have joined us and we have joined none.
+    ///
+    /// Gossip tells the swarm only of the sender of a join, and the roster has no addresses. So without DHT
+    /// and mDNS, a gateway that never sends one is cut off when its first neighbor stops.
+    pub fn announce_once(&mut self) {
+        if !self.has_sent_join
+            && let Some(neighbor) = self.state.neighbors().first()
+        {
+            self.send_join(*neighbor);
+        }
+    }
+
+    fn send_join(&mut self, peer: EndpointId) {
+        if self.join.try_send(vec![peer]).is_ok() {
+            self.has_sent_join = true;
         }
     }
 

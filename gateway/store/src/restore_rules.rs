@@ -65,7 +65,7 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("origins", FromBackup),
     ("owners", Kept(Step::Access)),
     ("peer_names", FromBackup),
-    ("peers", FromBackup),
+    ("peers", Kept(Step::Rows)),
     ("plugin_kv", FromBackup),
     ("private_topics", Merged(Step::PrivateTopics)),
     ("relay_copies", Merged(Step::Rows)),

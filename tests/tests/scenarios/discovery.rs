@@ -8,7 +8,7 @@ use nostr_gateway_tests::{
 use serde_json::{Value, json};
 
 use crate::{
-    DHT_TESTNET,
+    DHT_TESTNET, GATEWAY,
     common::discovery::{MEETING, first_neighbor, gateway, meet},
 };
 
@@ -193,6 +193,29 @@ async fn gateways_reconnect_to_saved_peers() {
     let b = b.restart_with(|builder| builder.unset("discovery", "peers")).await;
     ended(&b, "remembered").await;
     let a = a.restart().await;
+    let topic = meet(&b).await;
+    assert_eq!(topic["neighbors"][0]["found_by"], "remembered", "{topic}");
+    assert_eq!(topic["neighbors"][0]["id"], a.endpoint);
+}
+
+/// B gets another port at each start, so A cannot find it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_the_peers_that_were_saved_after_the_backup() {
+    let a = GatewayBuilder::new(GATEWAY, "a").topics(&["town"]).start().await;
+    let mut b = GatewayBuilder::new(GATEWAY, "b").topics(&["town"]).start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("alone.backup");
+    let backup = backup.to_str().unwrap();
+    b.command(&["backup", backup]).await.assert_success();
+    assert!(b.interrupt().await.success());
+
+    let peers = format!("[{:?}]", a.as_peer().await);
+    let mut b = b.restart_with(|builder| builder.set("discovery", "peers", &peers)).await;
+    b.log_line(MEETING, |line| line.contains("saved a neighbor")).await;
+    assert!(b.interrupt().await.success());
+
+    b.command(&["restore", "--force", backup]).await.assert_success();
+    let b = b.restart_with(|builder| builder.unset("discovery", "peers")).await;
     let topic = meet(&b).await;
     assert_eq!(topic["neighbors"][0]["found_by"], "remembered", "{topic}");
     assert_eq!(topic["neighbors"][0]["id"], a.endpoint);

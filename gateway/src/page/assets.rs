@@ -89,8 +89,7 @@ mod tests {
             let is_served = file(&name).is_some() || name == "index.html";
             assert_eq!(is_served, !name.ends_with(".d.ts"), "{name}");
         }
-        let on_demand = ["members.js", "metadata.js", "room.js"];
-        let loaded_at_once = FILES.iter().filter(|(name, _)| !on_demand.contains(name));
+        let loaded_at_once = FILES.iter().filter(|(name, _)| *name != "metadata.js");
         let bytes = DOCUMENT.len() + loaded_at_once.map(|(_, text)| text.len()).sum::<usize>();
         // With the headers of all responses, a first visit stays below 260 kB.
         assert!(bytes <= 240_000, "{bytes}");

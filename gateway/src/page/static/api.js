@@ -56,11 +56,11 @@ export async function request(name, body = {}, signal) {
 
 /**
  * Runs a command of the gateway's control API.
- * @type {<Name extends keyof Commands>(name: Name, fields?: object, signal?: AbortSignal) => Promise<Commands[Name]>}
+ * @type {RunCommand}
  */
 export const command = (name, fields = {}, signal) => request("command", { command: name, ...fields }, signal);
 
-/** @type {<Action extends OwnerAction>(action: Action, fields?: object, signal?: AbortSignal) => Promise<Commands[`owner ${Action}`]>} */
+/** @type {RunOwnerCommand} */
 export const ownerCommand = (action, fields = {}, signal) =>
 	request("command", { command: "owner", request: { action, ...fields } }, signal);
 

@@ -15,7 +15,7 @@ export const REPOST_KINDS = [6, 16];
 
 /**
  * The notes that an event answers (NIP-10, NIP-22, NIP-C7).
- * @type {(event: NostrEvent) => {root?: string, parent?: string}}
+ * @type {(event: NostrEvent) => ThreadPosition}
  */
 export function threadOf({ kind, tags }) {
 	/** @type {(wanted: string) => string | undefined} */
@@ -90,7 +90,7 @@ function tagsFor(content, parent) {
  * @param {Place} place
  * @param {(event: NostrEvent) => unknown} posted
  * @param {NostrEvent} [parent]
- * @returns {{element: HTMLElement, follow: (newest?: NostrEvent) => void}}
+ * @returns {Composer}
  */
 export function composer(place, posted, parent) {
 	const text = h("textarea", {
@@ -131,7 +131,7 @@ export function composer(place, posted, parent) {
 		showMode();
 	}
 
-	/** @returns {{kind: number, group: string[][]}} */
+	/** @returns {Destination} */
 	function destination() {
 		if (parent)
 			return { kind: [NOTE, CHAT].includes(parent.kind) ? parent.kind : COMMENT, group: groupTags(place, parent) };

@@ -15,7 +15,7 @@ const MAX_PICTURES = 4;
 const REFERENCE =
 	/https?:\/\/[\w.~:/?#@!$&'()*+,;=%-]*[\w/=#-]|(?:nostr:|\b)(?:npub|nprofile|note|nevent)1[a-z\d]{58,}/gi;
 
-/** @type {(text: string) => {text: string, index: number}[]} */
+/** @type {(text: string) => TextMatch[]} */
 const referencesIn = (text) =>
 	[...text.matchAll(REFERENCE)].slice(0, MAX_REFERENCES).map((match) => ({ text: match[0], index: match.index }));
 
@@ -36,7 +36,7 @@ export function quotedIn({ tags, content }) {
 	return [...new Set([...tagged, ...mentioned])];
 }
 
-/** @type {(text: string, openNote?: (id: string) => unknown) => Child} */
+/** @type {(text: string, openNote?: OpenNote) => Child} */
 function referenceTo(text, openNote) {
 	if (/^http/i.test(text)) {
 		const url = URL.canParse(text) ? new URL(text) : undefined;
@@ -52,7 +52,7 @@ function referenceTo(text, openNote) {
 	return openNote ? button(name, () => openNote(decoded.hex), { style: "link" }) : name;
 }
 
-/** @type {(text: string, length: number, openNote?: (id: string) => unknown) => {parts: Child[], isCut: boolean}} */
+/** @type {(text: string, length: number, openNote?: OpenNote) => Excerpt} */
 function partsOf(text, length, openNote) {
 	/** @type {Child[]} */
 	const parts = [];
@@ -79,7 +79,7 @@ export const excerpt = (text) =>
 		).parts,
 	);
 
-/** @type {(content: string, openNote?: (id: string) => unknown, tags?: string[][], isPrivate?: boolean) => HTMLElement} */
+/** @type {(content: string, openNote?: OpenNote, tags?: string[][], isPrivate?: boolean) => HTMLElement} */
 export function noteText(content, openNote, tags = [], isPrivate = false) {
 	// A picture post (NIP-68) has its links only in tags.
 	const unlinked = mediaOf(tags)

@@ -44,14 +44,14 @@ async function restriction(id) {
 
 /**
  * Counts the answers to notes.
- * @param {import("./events.js").TopicEvents} events
- * @param {(ids: string[]) => object} filterFor
+ * @param {TopicEvents} events
+ * @param {FilterFor} filterFor
  * @param {(answer: NostrEvent) => (string | undefined)[]} notesOf
  * @param {(answers: NostrEvent[]) => string} describe
- * @returns {(id: string, element: HTMLElement) => HTMLElement} Keeps an element up to date.
+ * @returns {ShowCount} Keeps an element up to date.
  */
 function counter(events, filterFor, notesOf, describe) {
-	/** @type {Map<string, {element: HTMLElement, hidden: boolean, textContent: string | null}[]>} With their look without answers. */
+	/** @type {Map<string, CountLabel[]>} With their look without answers. */
 	const labels = new Map();
 
 	/** @type {(id: string, answers: NostrEvent[]) => void} */
@@ -77,7 +77,7 @@ function counter(events, filterFor, notesOf, describe) {
 	};
 }
 
-/** @type {(events: import("./events.js").TopicEvents, filterFor: (ids: string[]) => object) => ReturnType<typeof counter>} */
+/** @type {(events: TopicEvents, filterFor: FilterFor) => ShowCount} */
 const replyCounter = (events, filterFor) =>
 	counter(
 		events,
@@ -97,7 +97,7 @@ function describeReactions(reactions) {
 	return `${[...new Set(emojis)].slice(0, EMOJIS.length).join("")} ${counted(contents.length, "reaction")}`;
 }
 
-/** @type {(count: number, one: string, many?: string) => string} */
+/** @type {CountText} */
 const counted = (count, one, many = `${one}s`) =>
 	count < MAX_EVENTS_EACH ? plural(count, one, many) : `${MAX_EVENTS_EACH}+ ${many}`;
 
@@ -225,7 +225,7 @@ function actions(place, event, ...controls) {
 	return element;
 }
 
-/** @type {(context: Context, topic: {name?: string, private: boolean}, timeline?: TimelineOptions) => {element: HTMLElement, read: () => void}} */
+/** @type {(context: Context, topic: ShownTopic, timeline?: TimelineOptions) => NoteList} */
 export function conversation({ overview, signal }, { name, private: isPrivate }, timeline) {
 	const events = eventsOf(name, signal);
 	const { relay } = events;
@@ -259,14 +259,14 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 	}
 	const embedded = embeddedNotes(relay, standIn, (id) => openThread(place, id));
 
-	/** @type {(event: NostrEvent) => HTMLElement} */
+	/** @type {DrawEvent} */
 	function repostItem(event) {
 		const id = event.tags.find(([tag, value]) => tag === "e" && isHex(value))?.[1];
 		const below = id ? embedded.whole(id, "Reposted") : muted("Reposted a note that is not here");
 		return noteItem(event, { below, hasText: false });
 	}
 
-	/** @type {(event: NostrEvent) => HTMLElement} */
+	/** @type {DrawEvent} */
 	function item(event) {
 		if (REPOST_KINDS.includes(event.kind)) return repostItem(event);
 		const { parent } = threadOf(event);

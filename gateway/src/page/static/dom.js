@@ -23,7 +23,7 @@ function nodes(child) {
 	return [child instanceof Node ? child : String(child)];
 }
 
-/** @type {<K extends keyof HTMLElementTagNameMap>(tag: K, attributes?: Attributes, ...children: Child[]) => HTMLElementTagNameMap[K]} */
+/** @type {CreateElement} */
 export const h = (tag, attributes = {}, ...children) => complete(document.createElement(tag), attributes, children);
 
 /** @type {(tag: string, attributes?: Attributes, ...children: Child[]) => SVGElement} */

@@ -5,9 +5,9 @@ import { mention, person } from "./people.js";
 import { aside, button, muted, time } from "./widgets.js";
 
 /**
- * @param {import("./relay.js").Relay} relay
+ * @param {Relay} relay
  * @param {(note: NostrEvent) => Promise<string | undefined>} standIn What to call a note that must not be shown.
- * @param {(id: string) => unknown} openNote
+ * @param {OpenNote} openNote
  */
 export function embeddedNotes(relay, standIn, openNote) {
 	/** @type {Map<string, ((note: NostrEvent, standIn?: string) => void)[]>} Read together, in one request. */

@@ -12,7 +12,7 @@ export const MAX_EVENTS_EACH = 100;
 const MAX_FILTERS = 20;
 const OVERLAP_MS = 1000;
 
-/** @type {Map<string, {events: TopicEvents, users: number, closed: AbortController}>} By topic and purpose. */
+/** @type {Map<string, SharedEvents>} By topic and purpose. */
 const store = new Map();
 /** @type {number | undefined} */
 let knownWithdrawals;

@@ -12,7 +12,7 @@ const RENDER_MS = 250;
 const BREAK_MS = 5000;
 
 /**
- * @param {import("./events.js").TopicEvents} events
+ * @param {TopicEvents} events
  * @param {AbortSignal} signal
  * @param {FeedOptions} options
  */

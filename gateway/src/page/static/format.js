@@ -7,7 +7,7 @@ const DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle
 /** @type {(value: number) => string} */
 export const number = (value) => NUMBER.format(value);
 
-/** @type {(count: number, one: string, many?: string) => string} */
+/** @type {CountText} */
 export const plural = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
 
 /** @type {(values: number[]) => number} */

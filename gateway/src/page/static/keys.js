@@ -31,7 +31,7 @@ export function bech32(prefix, hex) {
 
 /**
  * The key or the id in an npub, nprofile, note or nevent.
- * @type {(text: string) => {isKey: boolean, hex: string} | undefined}
+ * @type {(text: string) => Decoded | undefined}
  */
 export function decode(text) {
 	const [, prefix, rest] =

@@ -51,16 +51,13 @@ const alerts = region(
 	(/** @type {string[][]} */ all) => all.map(([tone, text]) => notice(tone, withCode(text))),
 	byId("alerts"),
 );
-const problems = region((/** @type {{all: Reply.Problem[], role: Role}} */ { all, role }) =>
-	problemCard(all, role, () => update()),
-);
+const problems = region((/** @type {ShownProblems} */ { all, role }) => problemCard(all, role, () => update()));
 const requests = region(
-	(/** @type {{sites: Reply.SiteStatus[], role: Role}} */ { sites, role }) =>
-		sites.map((site) => siteRequest(site, role, () => update())),
+	(/** @type {ShownSites} */ { sites, role }) => sites.map((site) => siteRequest(site, role, () => update())),
 	byId("requests"),
 );
 const navigation = region(
-	(/** @type {{path: string, name: string, isCurrent: boolean}[]} */ all) =>
+	(/** @type {MenuItem[]} */ all) =>
 		all.map(({ path, name, isCurrent }) => h("a", { href: `#/${path}`, "aria-current": isCurrent && "page" }, name)),
 	byId("nav"),
 );
@@ -80,7 +77,7 @@ async function signOut() {
 	await update();
 }
 
-/** @returns {{path: string, argument: string}} */
+/** @returns {ViewAddress} */
 function route() {
 	const [, path = "", argument = ""] = /^#\/([^/]*)\/?(.*)/.exec(location.hash) ?? [];
 	try {

@@ -55,7 +55,7 @@ function endingInvites(invites) {
 
 /** @type {(context: Context, top: HTMLElement, side: HTMLElement) => Refresh} */
 export function showMembers({ argument: name, refresh }, top, side) {
-	/** @type {<Verb extends "confirm" | "remove" | "allow" | "disallow">(verb: Verb, fields: object) => Promise<Commands[`topic_${Verb}`]>} */
+	/** @type {RunMemberCommand} */
 	const run = (verb, fields) => command(`topic_${verb}`, { name, ...fields }).finally(refresh);
 
 	/** @param {Reply.Members} state */

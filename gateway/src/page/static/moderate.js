@@ -93,7 +93,7 @@ async function report(place, { id, pubkey }, isOfAuthor, type) {
 
 /**
  * Deletes the signer's reports of a note, and those of its author (NIP-09).
- * @type {(place: Place, target: {id: string, pubkey: string}, moderator: string) => Promise<void>}
+ * @type {(place: Place, target: ReportTarget, moderator: string) => Promise<void>}
  */
 export async function takeBack(place, { id, pubkey }, moderator) {
 	if ((await signer().getPublicKey()) !== moderator)

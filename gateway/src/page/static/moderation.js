@@ -103,7 +103,7 @@ export function moderation(context) {
 			},
 			{ about: short(event.id) },
 		);
-	const held = region((/** @type {{lines: Held[], total: number}} */ { lines, total }) => [
+	const held = region((/** @type {HeldList} */ { lines, total }) => [
 		table(
 			["Author", "Text", "Held by", ""],
 			lines.map((entry) => [
@@ -135,7 +135,7 @@ export function moderation(context) {
 		);
 		return [shown, reason && bdi(reason), unban];
 	}
-	const banned = region((/** @type {{lines: Ban[], total: number}[]} */ lists) => {
+	const banned = region((/** @type {BanList[]} */ lists) => {
 		const more = sum(lists.map(({ lines, total }) => total - lines.length));
 		return [
 			table(

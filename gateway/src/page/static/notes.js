@@ -37,7 +37,7 @@ export function noteItem(
 
 /**
  * Asks the gateway, which asks its neighbors.
- * @type {(id: string) => Promise<{lines: Child[], isComplete: boolean}>}
+ * @type {(id: string) => Promise<Whereabouts>}
  */
 export async function whereabouts(id) {
 	const { local, topics, deliveries } = await ownerCommand("where", { id });

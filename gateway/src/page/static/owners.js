@@ -230,7 +230,7 @@ function listsOf(owner, lists, refresh) {
 /** @type {(context: Context, authors: string[]) => HTMLElement} */
 function ownNotes(context, authors) {
 	let lookups = 0;
-	/** @type {(event: NostrEvent) => HTMLElement} */
+	/** @type {DrawEvent} */
 	function item(event) {
 		const places = h("div", { class: "muted" });
 		const look = async () =>
@@ -265,7 +265,7 @@ export function owners(context) {
 			"Remove",
 			() => ownerCommand("remove", { key: pubkey }).then(refresh),
 		);
-	const cards = region((/** @type {{owner: Owner, lists: Reply.ListHistory[]}[]} */ all) =>
+	const cards = region((/** @type {OwnerLists[]} */ all) =>
 		all.map(({ owner, lists }) =>
 			card(
 				person(owner.pubkey),

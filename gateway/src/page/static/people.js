@@ -9,7 +9,7 @@ import { button, confirm, field, identifier } from "./widgets.js";
 const MAX_NAME_CHARS = 32;
 const MAX_PROFILES = 5000;
 
-/** @type {Map<string, {id?: string, name: string, picture?: string}>} */
+/** @type {Map<string, Profile>} */
 const profiles = new Map();
 /** @type {(key: string) => void} */
 let watch = () => {};

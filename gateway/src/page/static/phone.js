@@ -21,7 +21,7 @@ export function address(url, what) {
 	return [copyable(url, what), picture];
 }
 
-/** @type {(phone: Reply.PhoneReport, run: (name: `phone_${"on" | "off" | "status"}`, fields?: object) => Promise<void>) => Child} */
+/** @type {(phone: Reply.PhoneReport, run: PhoneCommand) => Child} */
 function portForPhones({ on, urls: [url, ...others], problem, owners }, run) {
 	/** @type {(verb: string) => Child} */
 	const turnOn = (verb) =>
@@ -66,7 +66,7 @@ function portForPhones({ on, urls: [url, ...others], problem, owners }, run) {
 
 /**
  * The public URL, if there is one, and for operators the port for phones. Only that port gives the rights of a local client.
- * @type {(overview: Overview, isLoopback: boolean) => {content: Child, update: Refresh}}
+ * @type {(overview: Overview, isLoopback: boolean) => PhoneSection}
  */
 export function phone(overview, isLoopback) {
 	const publicUrl = isLoopback ? overview.status?.relay_url : clientUrl();

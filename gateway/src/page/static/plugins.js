@@ -216,7 +216,7 @@ function askToInstall({ id, description, grants, optional_grants, notices }, ref
 export function plugins({ overview, refresh }) {
 	const isOperator = overview.role === "operator";
 
-	/** @type {(plugin: Reply.PluginSummary & {calls: Record<string, number>}) => Child[]} */
+	/** @type {(plugin: PluginWithCalls) => Child[]} */
 	function cells({ id, version, state, sandboxed, dry_run, outdated, previous, update, passes_all, calls }) {
 		const [name] = Object.keys(state);
 		/** @type {{cause?: string}[]} */

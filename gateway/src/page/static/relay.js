@@ -15,9 +15,9 @@ export function allowAuthentication() {
 export class Relay {
 	/** @type {WebSocket | undefined} */
 	#socket;
-	/** @type {Map<string, {filters: object[], listener: Listener}>} */
+	/** @type {Map<string, Subscription>} */
 	#subscriptions = new Map();
-	/** @type {Map<string, {message: unknown[], answer: (accepted: boolean, reason: string) => void}>} */
+	/** @type {Map<string, PendingEvent>} */
 	#unanswered = new Map();
 	#challenge = "";
 	#hasTried = false;

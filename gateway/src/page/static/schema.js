@@ -109,7 +109,7 @@ function input(name, schema, value, isWithheld, depth) {
  * @param {Schema} schema
  * @param {Values} values
  * @param {string[]} withheld Keys that are set, but whose values the page may not read.
- * @returns {{elements: HTMLElement[], changes: () => Values}} A key that the user has cleared is `undefined`.
+ * @returns {SchemaFields} A key that the user has cleared is `undefined`.
  */
 export function fieldsOf(schema, values, withheld, depth = 0) {
 	// The properties arrive in alphabetical order. Lists of people are what users set first.

@@ -128,7 +128,7 @@ export function start(context) {
 
 /**
  * Publishes a note, and reads it back over another connection.
- * @type {(context: Context) => {element: HTMLElement, offer: (topics: string[]) => void}}
+ * @type {(context: Context) => TopicOffer}
  */
 function testNote({ overview, signal }) {
 	const steps = h("ol", { "aria-live": "polite" });

@@ -34,7 +34,7 @@ export function deleteSaved() {
 	}
 }
 
-/** @type {(key: string, max: number) => {has: (id: string) => boolean, add: (ids: string[]) => void}} The most recently added ids. */
+/** @type {(key: string, max: number) => SavedIds} The most recently added ids. */
 export const savedIds = (key, max) => ({
 	has: (id) => load(key).includes(id.slice(-12)),
 	add: (ids) =>

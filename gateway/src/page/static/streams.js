@@ -95,7 +95,7 @@ function askToAdd(topics, refresh) {
 	);
 }
 
-/** @type {(context: Context) => {element: HTMLElement, show: (status: Status) => void}} */
+/** @type {(context: Context) => StatusCard} */
 export function streamsCard({ overview, refresh }) {
 	const isOperator = overview.role === "operator";
 	let topics = overview.status?.topics ?? [];
@@ -117,7 +117,7 @@ export function streamsCard({ overview, refresh }) {
 			button("Remove", remove, { about: name }),
 		);
 	}
-	const list = region((/** @type {{all: Stream[], problems: Reply.Problem[]}} */ { all, problems }) =>
+	const list = region((/** @type {ShownStreams} */ { all, problems }) =>
 		table(
 			["Stream", "State", "New", "Refused", "Sent", "Waiting", ""],
 			all.map((stream) => [

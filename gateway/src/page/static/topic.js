@@ -140,7 +140,7 @@ export function topic(context) {
 		muted(),
 	);
 	const actions = region(
-		(/** @type {{isAdmin: boolean, isAlone: boolean}} */ { isAdmin, isAlone }) => [
+		(/** @type {Membership} */ { isAdmin, isAlone }) => [
 			!joined.private && button("Link and QR code", showLink),
 			isAdmin && [
 				button("Invite a member", inviteOne, { style: isAlone ? "primary" : undefined }),
@@ -179,7 +179,7 @@ export function topic(context) {
 	const agreement = region((/** @type {string[]} */ lines) => lines.map((line) => muted(line)));
 	const synchronize = () => command("topic_sync", { name }).then(refresh);
 	const moderators = isOperator ? moderatorsCard(name) : undefined;
-	const deliveries = region((/** @type {(Reply.FormerNeighbor & {name?: string, isFormer?: boolean})[]} */ all) =>
+	const deliveries = region((/** @type {Deliverer[]} */ all) =>
 		table(
 			["Peer", "Delivered since the start", "Refused", "Still stored"],
 			all.map((peer) => [

@@ -122,7 +122,7 @@ interface Page {
 }
 interface FeedOptions {
 	filters?: () => object[];
-	item?: (event: NostrEvent) => HTMLElement;
+	item?: DrawEvent;
 	hasSearch?: boolean;
 	showsNewest?: (notes: NostrEvent[]) => void;
 	isMuted?: (event: NostrEvent) => boolean;
@@ -139,7 +139,7 @@ interface TimelineOptions {
 interface NoteParts {
 	above?: Child;
 	below?: Child;
-	openNote?: (id: string) => unknown;
+	openNote?: OpenNote;
 	isPrivate?: boolean;
 	/** The content of a repost is not shown. */
 	hasText?: boolean;
@@ -192,7 +192,7 @@ interface Input {
 
 /** The topic in which the user reads and writes; none in the timeline. */
 interface Place {
-	relay: import("./relay.js").Relay;
+	relay: Relay;
 	topic?: string;
 	isPrivate: boolean;
 	isOperator: boolean;
@@ -201,11 +201,11 @@ interface Place {
 	/** The id of the topic's room. */
 	room?: string;
 	isMuted?: (event: NostrEvent) => boolean;
-	countReactions?: (id: string, element: HTMLElement) => HTMLElement;
+	countReactions?: ShowCount;
 }
 
 interface Conversation extends Place {
-	events: import("./events.js").TopicEvents;
+	events: TopicEvents;
 }
 
 /** The events of one topic by id, with the selections that have each. */
@@ -251,3 +251,161 @@ interface View {
 	/** Its updates cost the gateway more, so they are rarer. */
 	isCostly?: boolean;
 }
+
+interface ThreadPosition {
+	root?: string;
+	parent?: string;
+}
+interface Composer {
+	element: HTMLElement;
+	follow: (newest?: NostrEvent) => void;
+}
+interface Destination {
+	kind: number;
+	group: string[][];
+}
+interface TextMatch {
+	text: string;
+	index: number;
+}
+interface Excerpt {
+	parts: Child[];
+	isCut: boolean;
+}
+interface CountLabel {
+	element: HTMLElement;
+	hidden: boolean;
+	textContent: string | null;
+}
+interface ShownTopic {
+	name?: string;
+	private: boolean;
+}
+interface NoteList {
+	element: HTMLElement;
+	read: () => void;
+}
+interface SharedEvents {
+	events: TopicEvents;
+	users: number;
+	closed: AbortController;
+}
+interface Decoded {
+	isKey: boolean;
+	hex: string;
+}
+interface MenuItem {
+	path: string;
+	name: string;
+	isCurrent: boolean;
+}
+interface ViewAddress {
+	path: string;
+	argument: string;
+}
+interface Whereabouts {
+	lines: Child[];
+	isComplete: boolean;
+}
+interface OwnerLists {
+	owner: Owner;
+	lists: Reply.ListHistory[];
+}
+interface Profile {
+	id?: string;
+	name: string;
+	picture?: string;
+}
+type PhoneCommand = (name: `phone_${"on" | "off" | "status"}`, fields?: object) => Promise<void>;
+interface PhoneSection {
+	content: Child;
+	update: Refresh;
+}
+type PluginWithCalls = Reply.PluginSummary & { calls: Record<string, number> };
+interface Subscription {
+	filters: object[];
+	listener: Listener;
+}
+interface PendingEvent {
+	message: unknown[];
+	answer: (accepted: boolean, reason: string) => void;
+}
+interface SchemaFields {
+	elements: HTMLElement[];
+	changes: () => Values;
+}
+interface TopicOffer {
+	element: HTMLElement;
+	offer: (topics: string[]) => void;
+}
+interface SavedIds {
+	has: (id: string) => boolean;
+	add: (ids: string[]) => void;
+}
+interface StatusCard {
+	element: HTMLElement;
+	show: (status: Status) => void;
+}
+type Deliverer = Reply.FormerNeighbor & { name?: string; isFormer?: boolean };
+interface UnreadCounter {
+	count: number;
+	closed: AbortController;
+}
+interface ButtonOptions {
+	about?: string;
+	style?: string;
+}
+type TopicEvents = import("./events.js").TopicEvents;
+type Relay = import("./relay.js").Relay;
+type ShowCount = (id: string, element: HTMLElement) => HTMLElement;
+interface ShownProblems {
+	all: Reply.Problem[];
+	role: Role;
+}
+interface ShownSites {
+	sites: Reply.SiteStatus[];
+	role: Role;
+}
+interface ShownStreams {
+	all: Stream[];
+	problems: Reply.Problem[];
+}
+interface ReportTarget {
+	id: string;
+	pubkey: string;
+}
+interface HeldList {
+	lines: Held[];
+	total: number;
+}
+interface BanList {
+	lines: Ban[];
+	total: number;
+}
+interface Membership {
+	isAdmin: boolean;
+	isAlone: boolean;
+}
+type OpenNote = (id: string) => unknown;
+type CountText = (count: number, one: string, many?: string) => string;
+type RunCommand = <Name extends keyof Commands>(
+	name: Name,
+	fields?: object,
+	signal?: AbortSignal,
+) => Promise<Commands[Name]>;
+type RunOwnerCommand = <Action extends OwnerAction>(
+	action: Action,
+	fields?: object,
+	signal?: AbortSignal,
+) => Promise<Commands[`owner ${Action}`]>;
+type RunMemberCommand = <Verb extends "confirm" | "remove" | "allow" | "disallow">(
+	verb: Verb,
+	fields: object,
+) => Promise<Commands[`topic_${Verb}`]>;
+type CreateElement = <K extends keyof HTMLElementTagNameMap>(
+	tag: K,
+	attributes?: Attributes,
+	...children: Child[]
+) => HTMLElementTagNameMap[K];
+type DrawEvent = (event: NostrEvent) => HTMLElement;
+type FilterFor = (ids: string[]) => object;

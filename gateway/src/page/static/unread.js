@@ -63,7 +63,7 @@ export function unreadBadges(signal) {
 
 /** @type {() => (title: string, topics: Topic[]) => void} Sets the tab's title, with the unread notes of private topics. */
 export function tabTitle() {
-	/** @type {Map<string, {count: number, closed: AbortController}>} */
+	/** @type {Map<string, UnreadCounter>} */
 	const counters = new Map();
 	let text = "";
 	function show() {

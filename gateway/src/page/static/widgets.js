@@ -118,7 +118,7 @@ async function perform(control, action, failed) {
 /**
  * @param {string} text
  * @param {() => unknown} action
- * @param {{about?: string, style?: string}} options `about` tells buttons with the same text apart.
+ * @param {ButtonOptions} options `about` tells buttons with the same text apart.
  */
 export function button(text, action, { about, style } = {}) {
 	const attributes = { type: "button", class: style, "aria-label": about && `${text}: ${about}` };

@@ -77,7 +77,8 @@ impl SharedViewer {
 
     /// Completes when the viewer could use a private topic, and no longer can.
     pub async fn loses(self, topic: TopicName) {
-        let (mut changes, mut had_access) = (self.0.private.changes(), false);
+        let mut changes = self.0.private.changes();
+        let mut had_access = false;
         loop {
             let has_access = self.load().may_read_topic(&topic);
             // This viewer keeps the sender alive.

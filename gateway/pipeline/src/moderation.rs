@@ -229,6 +229,7 @@ pub struct Moderation {
     turn: tokio::sync::Mutex<()>,
     changes: AtomicU64,
     lifted: watch::Sender<()>,
+    saved: watch::Sender<()>,
     /// `access.pubkeys`.
     configured_keys: BTreeSet<PublicKey>,
     /// They are told of all listed keys.
@@ -274,6 +275,11 @@ impl Moderation {
     /// Number of changes since the start.
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
+    }
+
+    /// Reports every later change, once it is saved.
+    pub fn saved_changes(&self) -> watch::Receiver<()> {
+        self.saved.subscribe()
     }
 
     /// Changes when a ban may have been lifted. [`crate::UpstreamStore::lifted_bans`] then has it.
@@ -327,6 +333,7 @@ impl Moderation {
             return Err(error.into());
         }
         self.update_listed_keys();
+        self.saved.send_replace(());
         if lifts_ban {
             self.lifted.send_replace(());
         }

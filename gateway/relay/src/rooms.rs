@@ -78,6 +78,7 @@ impl Rooms {
     pub async fn run(self: Arc<Self>, token: CancellationToken) {
         let mut topic_changes = self.private.changes();
         let mut owner_changes = self.owners.changes();
+        let mut rule_changes = self.moderation.saved_changes();
         loop {
             let topics = Vec::from_iter(self.states.lock().keys().cloned());
             for topic in topics {
@@ -88,6 +89,7 @@ impl Rooms {
                 () = token.cancelled() => return,
                 Ok(()) = topic_changes.changed() => {}
                 Ok(()) = owner_changes.changed() => {}
+                Ok(()) = rule_changes.changed() => {}
             }
         }
     }

@@ -119,6 +119,19 @@ async fn each_kind_of_query_gets_the_state_that_it_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_open_list_follows_a_ban_and_its_end() {
+    let at = home(None).await;
+    let writer = Keys::generate();
+    let mut list = MemberList::at(&at).await;
+    publish(&at, &[tagged(&writer, 9, "x")]).await;
+    list.becomes(&[&writer]).await;
+    run(&at, &format!("ban {}", npub(&writer))).await;
+    list.becomes(&[]).await;
+    run(&at, &format!("unban {}", npub(&writer))).await;
+    list.becomes(&[&writer]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_list_follows_writers_guests_owners_and_removals() {
     let admin = builder("A", None).set("relay", "phone_listen", "'127.0.0.1:0'").start().await;
     run(&admin, "topic create den --private").await;

@@ -11,6 +11,7 @@ use http_body_util::Empty;
 use hyper::{Request, client::conn::http1, header};
 use hyper_util::rt::TokioIo;
 use nostr_gateway_bench::connection::Target;
+use nostr_gateway_sys::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -74,16 +75,16 @@ pub struct ClockMonitor(Mutex<Option<Offset>>);
 impl ClockMonitor {
     /// Compares the clock now, daily, and after each change of the network. Runs until it is dropped.
     pub async fn run(self: Arc<Self>, servers: Vec<String>, mut changes: watch::Receiver<()>) {
-        let mut recheck = MIN_RECHECK_INTERVAL;
+        let mut backoff = Backoff::new(MIN_RECHECK_INTERVAL, MAX_RECHECK_INTERVAL);
         while !servers.is_empty() {
             let offset = Offset::measure(&servers).await;
             let is_right = offset.as_ref().is_some_and(|offset| offset.seconds() < MAX_OFFSET_S);
             *self.0.lock() = offset.filter(|_| !is_right);
+            let recheck = backoff.next_delay();
             let interval = if is_right { CHECK_INTERVAL } else { recheck };
-            recheck = (recheck * 2).min(MAX_RECHECK_INTERVAL);
             tokio::select! {
                 () = sleep(interval) => {}
-                Ok(()) = changes.changed() => recheck = MIN_RECHECK_INTERVAL,
+                Ok(()) = changes.changed() => backoff.reset(),
             }
         }
     }

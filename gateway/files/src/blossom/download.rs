@@ -1,10 +1,14 @@
 //! Serves a file to a client that may read one of its topics.
 
-use std::{io::SeekFrom, ops::Range};
+use std::{
+    io::SeekFrom,
+    ops::{Bound, Range},
+};
 
 use futures_util::TryStreamExt;
+use headers::HeaderMapExt;
 use http_body_util::{BodyExt, StreamBody};
-use hyper::{Response, StatusCode, body::Frame, http::request::Parts};
+use hyper::{HeaderMap, Response, StatusCode, body::Frame, http::request::Parts};
 use nostr_gateway_pipeline::files::{FileClient, FileHash, LinkSecret, TopicFile};
 use nostr_gateway_protocol::hex;
 use tokio::{
@@ -16,7 +20,7 @@ use tokio_util::io::ReaderStream;
 use super::{
     Answer, Refusal,
     file_type::{FileType, ending_of},
-    header, text,
+    text,
     token::Token,
     with,
 };
@@ -25,19 +29,23 @@ use crate::{Files, disk::CHUNK_BYTES};
 /// A browser's player loads the file again, and has the right to do so only in the gateway's origin. Scripts stay off.
 const PLAYER_POLICY: &str = "sandbox allow-same-origin; default-src 'none'; media-src 'self'";
 
-/// Parses a `Range` header (RFC 9110). `None` means the whole file; an empty range cannot be satisfied.
-fn range(header: &str, size: u64) -> Option<Range<u64>> {
-    match header.strip_prefix("bytes=")?.trim().split_once('-')? {
-        ("", length) => Some(size.saturating_sub(length.parse().ok()?)..size),
-        (first, "") => Some(first.parse().ok()?..size),
-        (first, last) => {
-            Some(first.parse().ok()?..size.min(last.parse::<u64>().ok()?.saturating_add(1)))
-        }
+/// The bytes that the `Range` header asks for. An empty range cannot be satisfied. `None` means the whole file, with
+/// which a server may also answer a request for several ranges (RFC 9110 §14.2).
+fn requested_range(headers: &HeaderMap, size: u64) -> Option<Range<u64>> {
+    let header = headers.typed_get::<headers::Range>()?;
+    // The library drops a suffix that is longer than the file, so ranges are counted without the file's size.
+    if header.satisfiable_ranges(u64::MAX).count() != 1 {
+        return None;
     }
-}
-
-fn requested_range(request: &Parts, size: u64) -> Option<Range<u64>> {
-    range(header(&request.headers, "range")?, size)
+    match header.satisfiable_ranges(size).next() {
+        Some((Bound::Included(first), Bound::Included(last))) => {
+            Some(first..size.min(last.saturating_add(1)))
+        }
+        Some((Bound::Included(first), _)) => Some(first..size),
+        Some(_) => None,
+        // Such a suffix means all bytes (RFC 9110 §14.1.2).
+        None => Some(0..size),
+    }
 }
 
 impl Files {
@@ -51,7 +59,7 @@ impl Files {
         let size = file.metadata().await?.len();
         let claimed = ending_of(request.uri.path());
         let file_type = FileType::read(&mut file, claimed).await?;
-        let part = requested_range(request, size);
+        let part = requested_range(&request.headers, size);
         if part.as_ref().is_some_and(Range::is_empty) {
             return Ok(with(
                 text(StatusCode::RANGE_NOT_SATISFIABLE, String::new()),
@@ -134,7 +142,7 @@ impl Files {
     /// Verifies a file unless a range skips its beginning. So a player's many requests read it whole only once.
     async fn open_for(&self, hash: &FileHash, request: &Parts) -> Option<File> {
         let file = self.open_unverified(hash).await?;
-        match requested_range(request, file.metadata().await.ok()?.len()) {
+        match requested_range(&request.headers, file.metadata().await.ok()?.len()) {
             Some(part) if part.start > 0 && !part.is_empty() => Some(file),
             _ => self.open_verified(hash).await,
         }
@@ -155,7 +163,8 @@ mod tests {
             ("bytes=0-1,4-5", None),
             ("lines=0-1", None),
         ] {
-            assert_eq!(super::range(header, 10), wanted, "{header}");
+            let headers = [(hyper::header::RANGE, header.parse().unwrap())].into_iter().collect();
+            assert_eq!(super::requested_range(&headers, 10), wanted, "{header}");
         }
     }
 }

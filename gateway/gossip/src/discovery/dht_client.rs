@@ -12,7 +12,10 @@ use std::{
 };
 
 use mainline::DEFAULT_BOOTSTRAP_NODES;
-use nostr_gateway_sys::tasks::{self, Tasks};
+use nostr_gateway_sys::{
+    backoff::Backoff,
+    tasks::{self, Tasks},
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::watch,
@@ -116,7 +119,7 @@ async fn build(
     published: Published,
     ready: &watch::Sender<Result<SharedDht, String>>,
 ) {
-    let mut pause = MIN_BACKOFF;
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     let mut has_warned = false;
     loop {
         match attempt(names.clone()).await {
@@ -143,8 +146,7 @@ async fn build(
                 drop(ready.send_replace(Err(reason)));
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

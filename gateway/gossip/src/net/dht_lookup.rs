@@ -18,6 +18,7 @@ use iroh::{
 use iroh_dns::pkarr::{SignedPacket, Timestamp};
 use mainline::{MutableItem, SigningKey, errors::PutMutableError};
 use nostr_gateway_sys::{
+    backoff::Backoff,
     clock::unix_now,
     tasks::{self, OwnedTask},
 };
@@ -83,7 +84,8 @@ async fn publish_loop(
     mut changes: watch::Receiver<Option<MutableItem>>,
     clock: impl Fn() -> u64,
 ) {
-    let (mut backoff, mut published_at) = (MIN_BACKOFF, 0);
+    let mut backoff = Backoff::new(MIN_BACKOFF, CHECK_INTERVAL);
+    let mut published_at = 0;
     loop {
         let record = changes.borrow_and_update().clone();
         let mut delay = CHECK_INTERVAL;
@@ -91,11 +93,13 @@ async fn publish_loop(
             && clock().abs_diff(published_at) >= REPUBLISH_INTERVAL_S
         {
             match put(&dht, &key, record).await {
-                Ok(()) => (backoff, published_at) = (MIN_BACKOFF, clock()),
+                Ok(()) => {
+                    backoff.reset();
+                    published_at = clock();
+                }
                 Err(error) => {
                     tracing::debug!(%error, "cannot publish our addresses in the DHT");
-                    delay = backoff;
-                    backoff = (backoff * 2).min(CHECK_INTERVAL);
+                    delay = backoff.next_delay();
                 }
             }
         }

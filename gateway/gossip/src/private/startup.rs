@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{JoinSource, SavedPrivateTopic, StoreError};
 use nostr_gateway_protocol::TopicName;
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{backoff::Backoff, clock::unix_now};
 use tokio_util::sync::CancellationToken;
 
 use super::persistence::{self, RestoreFailure};
@@ -71,16 +71,15 @@ impl Membership {
     /// Retries the private topics whose secret could not be read for a temporary reason. Ends at shutdown, or
     /// when none of them is left.
     pub(crate) async fn restore_later(self: Arc<Self>, token: CancellationToken) {
-        let mut pause = MIN_BACKOFF;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         while !self.failed.retryable().is_empty()
-            && token.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
+            && token.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_some()
         {
             for name in self.failed.retryable() {
                 let own = self.clone();
                 // Run this to completion, even if the gateway stops.
                 let _ = self.run_to_completion(async move { own.retry_restore(&name).await }).await;
             }
-            pause = (pause * 2).min(MAX_BACKOFF);
         }
     }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use nostr_gateway_protocol::{Event, PublicKey};
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{backoff::Backoff, clock::unix_now};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -75,7 +75,9 @@ pub(super) struct Asked {
 
 pub(super) async fn run(neighbor: &Neighbor, members: &Members) {
     let mut changes = neighbor.requester.wanted.subscribe();
-    let (mut asked, mut backoff, mut quota) = (Asked::default(), MIN_BACKOFF, MAX_IDS_AT_FIRST);
+    let mut asked = Asked::default();
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+    let mut quota = MAX_IDS_AT_FIRST;
     loop {
         while !neighbor.may_ask() {
             members.record_round(neighbor.peer, 0, true);
@@ -93,10 +95,10 @@ pub(super) async fn run(neighbor: &Neighbor, members: &Members) {
             neighbor.report(&error);
             // The neighbor has moved past the page that failed.
             asked = Asked::default();
-            let _ = timeout(backoff, changes.wait_for(|wanted| wanted.requested > version)).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            let requested = changes.wait_for(|wanted| wanted.requested > version);
+            let _ = timeout(backoff.next_delay(), requested).await;
         } else {
-            backoff = MIN_BACKOFF;
+            backoff.reset();
             sleep(MIN_ROUND_INTERVAL).await;
             // The sender lives as long as the requester.
             let _ = timeout(ROUND_INTERVAL, changes.changed()).await;

@@ -16,6 +16,7 @@ use nostr_gateway_protocol::{
     context::{self, Want},
     references::Reference,
 };
+use nostr_gateway_sys::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::{
     io::BufReader,
@@ -91,7 +92,8 @@ async fn fetch(
 
 async fn send_lists(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
     let requester = &neighbor.requester;
-    let (mut log, mut backoff) = (LogTail::new(&*requester.sync.start.reader), MIN_BACKOFF);
+    let mut log = LogTail::new(&*requester.sync.start.reader);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     let mut looks_back = true;
     loop {
         let topics = neighbor.shared_topics();
@@ -114,12 +116,11 @@ async fn send_lists(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
             let result = list.exchange(&mut log).await;
             looks_back = result.is_err() || neighbor.shared_topics() != list.topics;
             match result {
-                Ok(()) => backoff = MIN_BACKOFF,
+                Ok(()) => backoff.reset(),
                 Err(error) => neighbor.report(&error),
             }
         }
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        sleep(backoff.next_delay()).await;
     }
 }
 

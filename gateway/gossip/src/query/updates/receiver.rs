@@ -15,7 +15,7 @@ use nostr_gateway_pipeline::{
     updates::{Header, Rank, Update},
 };
 use nostr_gateway_protocol::Event;
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::{backoff::Backoff, clock::unix_now};
 use parking_lot::Mutex;
 use tokio::{
     io::BufReader,
@@ -99,7 +99,8 @@ impl Received {
 
 pub(in crate::query) async fn run(neighbor: &Neighbor) {
     let requester = &neighbor.requester;
-    let (pass, mut backoff) = (requester.updates.lock().pass(neighbor.peer), MIN_BACKOFF);
+    let pass = requester.updates.lock().pass(neighbor.peer);
+    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     loop {
         let started_at = Instant::now();
         if requester.sync.start.connections.serves_updates(&neighbor.peer) {
@@ -116,11 +117,13 @@ pub(in crate::query) async fn run(neighbor: &Neighbor) {
                 Err(error) = retry_unresolved(neighbor, &pass) => neighbor.report(&error),
             }
         }
-        if started_at.elapsed() > backoff {
-            backoff = MIN_BACKOFF;
+        let mut delay = backoff.next_delay();
+        // A stream has no successful end. One that has lasted longer than the delay counts as working.
+        if started_at.elapsed() > delay {
+            backoff.reset();
+            delay = backoff.next_delay();
         }
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        sleep(delay).await;
     }
 }
 

@@ -10,7 +10,10 @@ use std::{
 use futures_util::future::join_all;
 use nostr_gateway_pipeline::http::parse_url;
 use nostr_gateway_protocol::Filter;
-use nostr_gateway_sys::{backoff::with_jitter, files};
+use nostr_gateway_sys::{
+    backoff::{Backoff, with_jitter},
+    files,
+};
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep_until},
@@ -21,7 +24,7 @@ use crate::wasm::{bindings::nostr_gateway::plugin::log::Level, capabilities::dow
 
 const INTERVAL_S: u64 = 3_600;
 /// After a failed request. It doubles up to the interval.
-const RETRY_S: u64 = 10;
+const MIN_BACKOFF: Duration = Duration::from_secs(10);
 
 impl Work {
     pub(super) async fn run_downloads(&self) {
@@ -36,18 +39,21 @@ impl Work {
     }
 
     async fn follow(&self, number: u32, url: &str, turn: &Mutex<()>) {
-        let (interval_s, mut retry_s) =
-            (self.plugin.manifest.download_interval_s.unwrap_or(INTERVAL_S), RETRY_S);
+        let interval_s = self.plugin.manifest.download_interval_s.unwrap_or(INTERVAL_S);
+        let interval = Duration::from_secs(interval_s);
+        let mut backoff = Backoff::new(MIN_BACKOFF, interval);
         // The path may contain a token.
         let shown = parse_url(url)
             .map(|url| format!("file {number} from {}", url.authority()))
             .unwrap_or_default();
         loop {
             let (body, fetched_at) = (self.plugin.download(url).await, Instant::now());
-            let pause_s = if body.is_ok() { interval_s } else { retry_s.min(interval_s) };
-            retry_s = if body.is_ok() { RETRY_S } else { pause_s * 2 };
-            let pause = Duration::from_secs(pause_s);
-            let pause = if body.is_ok() { pause } else { with_jitter(pause) };
+            let pause = if body.is_ok() {
+                backoff.reset();
+                interval
+            } else {
+                with_jitter(backoff.next_delay())
+            };
             let (work, url, turn) = (self.clone(), url.to_owned(), turn.lock().await);
             let apply = move || work.apply(&url, &body.map_err(|error| error.to_string())?);
             match on_own_thread(apply).await.flatten() {

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 use data_encoding::BASE64URL_NOPAD;
-use nostr_gateway_sys::{backoff::doubled, clock::unix_now, files, pem, tasks};
+use nostr_gateway_sys::{backoff::Backoff, clock::unix_now, files, pem, tasks};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::{sleep, timeout};
@@ -23,6 +23,7 @@ const ACCOUNT: &str = "cached_account";
 const CERTIFICATE: &str = "cached_cert";
 const ORDERS: &str = "orders";
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(30);
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
@@ -113,7 +114,8 @@ impl Cache {
         }
         sleep(Duration::from_secs(allowed.max(self.not_before).saturating_sub(now))).await;
         // A server that cannot be reached counts nothing.
-        for failures in 0.. {
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+        loop {
             let why = match timeout(
                 DIRECTORY_TIMEOUT,
                 Directory::discover(&self.client, &self.directory),
@@ -125,7 +127,7 @@ impl Cache {
                 Err(_) => "the ACME server does not answer".to_owned(),
             };
             self.report(&format!("{why}; retrying")).await;
-            sleep(doubled(Duration::from_secs(1), failures, MAX_BACKOFF)).await;
+            sleep(backoff.next_delay()).await;
         }
         self.change_orders(|orders| orders.failed.push(unix_now())).await;
     }

@@ -86,19 +86,31 @@ impl Shared {
     }
 }
 
-/// A host without its subdomains, which cost nothing. Suffixes like `co.uk` are recognized by their form.
+/// The name under which requests to a URL share a rate. Subdomains share one, and so do the addresses of an
+/// IPv6 /64, because their owner gets any number of them for free.
 fn domain(url: &Url) -> String {
-    let labels = match url.host() {
-        Some(url::Host::Domain(name)) => Vec::from_iter(name.trim_end_matches('.').split('.')),
-        Some(url::Host::Ipv6(address)) => {
-            return address
-                .to_ipv4_mapped()
-                .map_or(format!("{:x?}", &address.segments()[..4]), |v4| v4.to_string());
-        }
-        _ => return url.host_str().unwrap_or_default().to_owned(),
+    match url.host() {
+        Some(url::Host::Domain(name)) => registered_domain(name.trim_end_matches('.')).to_owned(),
+        Some(url::Host::Ipv6(address)) => match address.to_ipv4_mapped() {
+            Some(v4) => v4.to_string(),
+            None => format!("{:x?}", &address.segments()[..4]),
+        },
+        _ => url.host_str().unwrap_or_default().to_owned(),
+    }
+}
+
+/// The end of a host name that was bought from a registry, like `example.co.uk`.
+///
+/// The public suffix list also has the suffixes of hosting companies, like `github.io`. These count as one domain,
+/// because their subdomains lead to the same servers.
+fn registered_domain(name: &str) -> &str {
+    // From the shortest ending to the longest: `uk`, `co.uk`, `example.co.uk`.
+    let mut endings = name.rmatch_indices('.').map(|(dot, _)| &name[dot + 1..]);
+    let is_of_registry = |ending: &str| {
+        let suffix = psl::suffix(ending.as_bytes());
+        suffix.is_some_and(|suffix| suffix == ending && suffix.typ() != Some(psl::Type::Private))
     };
-    let has_long_suffix = matches!(labels[..], [.., "ac" | "co" | "com" | "ne" | "net" | "or" | "org", top] if top.len() == 2);
-    labels[labels.len().saturating_sub(2 + usize::from(has_long_suffix))..].join(".")
+    endings.find(|ending| !is_of_registry(ending)).unwrap_or(name)
 }
 
 /// For each domain, the time up to which all plugins together have used its rate.
@@ -200,6 +212,22 @@ mod tests {
             "private-address",
         ] {
             assert_eq!(Capability::parse(grant), None);
+        }
+    }
+
+    #[test]
+    fn each_registered_domain_has_its_own_rate() {
+        for (host, expected) in [
+            ("a.b.example.org", "example.org"),
+            ("a.example.co.uk", "example.co.uk"),
+            ("a.example.me.uk", "example.me.uk"),
+            ("a.example.edu.au", "example.edu.au"),
+            ("a.b.net.de", "net.de"),
+            ("a.github.io", "github.io"),
+            ("a.b.test", "b.test"),
+            ("localhost", "localhost"),
+        ] {
+            assert_eq!(registered_domain(host), expected);
         }
     }
 

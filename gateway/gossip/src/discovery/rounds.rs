@@ -29,6 +29,10 @@ const RARE_ROUNDS_AFTER: Duration = Duration::from_secs(300);
 const BACKOFF_AFTER: Duration = Duration::from_secs(120);
 pub const MAX_DELAY: Duration = Duration::from_secs(600);
 
+/// With neighbors, rounds for saved peers are this fraction of the time without a change apart, up to the maximum.
+const SAVED_PEERS_DIVISOR: u32 = 16;
+const MAX_SAVED_PEERS_DELAY: Duration = Duration::from_secs(300);
+
 /// Publishers of records that one round joins while there are no neighbors.
 const PUBLISHERS: usize = 2;
 /// Peers named in records that one round joins while there are no neighbors.
@@ -54,6 +58,17 @@ pub fn backed_off_delay(neighbors: usize, unchanged_for: Duration) -> Duration {
     match unchanged_for.checked_sub(BACKOFF_AFTER) {
         Some(beyond) if neighbors == 0 => (ALONE_DELAY + beyond / 4).min(MAX_DELAY),
         _ => next_round_delay(neighbors, unchanged_for),
+    }
+}
+
+/// Like [`backed_off_delay`], but also grows while there are a few neighbors. A small topic always has only a few,
+/// and its other saved peers may have left it for good.
+pub fn saved_peers_delay(neighbors: usize, unchanged_for: Duration) -> Duration {
+    let delay = backed_off_delay(neighbors, unchanged_for);
+    if (1..LOW_NEIGHBORS).contains(&neighbors) {
+        delay.max(unchanged_for / SAVED_PEERS_DIVISOR).min(MAX_SAVED_PEERS_DELAY)
+    } else {
+        delay
     }
 }
 
@@ -180,6 +195,17 @@ pub fn unconnected(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn saved_peers_are_asked_less_and_less_often() {
+        let delays = |neighbors| {
+            [60, 1_600, 86_400].map(|unchanged_s| {
+                saved_peers_delay(neighbors, Duration::from_secs(unchanged_s)).as_secs()
+            })
+        };
+        assert_eq!(delays(0), [1, 371, 600]);
+        assert_eq!(delays(1), [15, 100, 300]);
+    }
 
     /// The status of one member of a swarm in which all members are neighbors.
     fn status(member: u8, members: usize, time: Duration) -> RoundStatus {

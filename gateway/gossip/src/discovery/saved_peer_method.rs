@@ -1,5 +1,5 @@
 //! Discovery method that joins neighbors of earlier runs, in public and private topics. [`SavedPeers`]
-//! decides which ones, and [`DialHistory`] how often.
+//! decides which ones, and [`rounds::saved_peers_delay`] how often.
 
 use std::{
     sync::Arc,
@@ -14,7 +14,7 @@ use super::{
     join_attempts::JoinAttempts,
     method::{DiscoveryMethod, FoundBy},
     request_join, rounds,
-    saved_peers::{DialHistory, SavedPeers},
+    saved_peers::{SavedPeers, UnansweredJoins},
     wait_for_next_round,
 };
 use crate::{config::DiscoveryConfig, topics::state::TopicState};
@@ -47,29 +47,27 @@ impl SavedPeerMethod {
             state.step(DiscoveryMethod::Remembered, started_at, Err(error.to_string()));
             has_reported = true;
         }
-        let mut history = DialHistory::default();
+        let mut unanswered = UnansweredJoins::default();
         let limit = Duration::from_millis(self.config.timeout_ms);
         let mut asking = JoinAttempts::new(DiscoveryMethod::Remembered, limit);
-        let mut restarts = state.search.restarts();
         loop {
-            if std::mem::replace(&mut restarts, state.search.restarts()) != restarts {
-                history.end_backoff();
-            }
             let neighbors = state.neighbors();
             if state.live_neighbors().len() < rounds::LOW_NEIGHBORS {
-                let due = history.due(remembered.candidates(), &neighbors);
-                // Later, an empty list only means that all were asked a short while ago.
+                let mut due = remembered.candidates();
+                due.retain(|peer| !neighbors.contains(peer));
+                // An empty list is reported only once.
                 if (!due.is_empty() || !has_reported)
                     && let Some(due) =
                         request_join(self.id, state, &self.join, due, FoundBy::Remembered)
                 {
                     has_reported = true;
-                    history.record(&due);
+                    unanswered.record(&due, Instant::now());
                     asking.record_join(state, "", &due);
                 }
-                remembered.record_failures(history.take_failed()).await;
+                let failed = unanswered.take_failed(&neighbors, Instant::now());
+                remembered.record_failures(failed).await;
             }
-            let next = wait_for_next_round(state, rounds::backed_off_delay, self.config.jitter_ms);
+            let next = wait_for_next_round(state, rounds::saved_peers_delay, self.config.jitter_ms);
             asking.wait_recording(state, next).await;
         }
     }

@@ -34,11 +34,6 @@ const RANDOM_PER_ROUND: usize = 2;
 /// A peer that is not a neighbor this long after it was asked counts as failed.
 const DIAL_FAILED_AFTER: Duration = Duration::from_secs(15);
 
-/// The delay between two attempts is this fraction of the time that a peer has been away: after a minute, it
-/// is asked every four seconds.
-const BACKOFF_DIVISOR: u32 = 16;
-const MAX_BACKOFF: Duration = Duration::from_secs(300);
-
 /// Maximum number of addresses saved for a peer.
 const ADDRESSES: usize = 8;
 
@@ -203,56 +198,32 @@ impl Seen {
 /// Peers that were asked and have not become neighbors. Each counts as failed once per absence, because
 /// retries while it is away tell nothing new.
 #[derive(Default)]
-pub struct DialHistory(HashMap<EndpointId, FailedDial>);
+pub struct UnansweredJoins(HashMap<EndpointId, UnansweredJoin>);
 
-struct FailedDial {
+struct UnansweredJoin {
     since: Instant,
-    dialed_at: Instant,
-    counted: bool,
+    is_counted: bool,
 }
 
-impl DialHistory {
-    /// Selects those of `peers` to ask now. The longer one has been away, the less often it is asked.
-    pub fn due(&mut self, peers: Vec<EndpointId>, neighbors: &[EndpointId]) -> Vec<EndpointId> {
-        self.0.retain(|peer, _| !neighbors.contains(peer));
-        let now = Instant::now();
-        let mut due = peers;
-        due.retain(|peer| !neighbors.contains(peer));
-        due.retain(|peer| self.0.get(peer).is_none_or(|absent| absent.is_due(now)));
-        due
-    }
-
-    /// Records which peers were asked.
-    pub fn record(&mut self, peers: &[EndpointId]) {
-        let now = Instant::now();
+impl UnansweredJoins {
+    /// Records which peers were asked. A repeated request keeps its first time.
+    pub fn record(&mut self, peers: &[EndpointId], now: Instant) {
         for peer in peers {
-            let new = FailedDial { since: now, dialed_at: now, counted: false };
-            self.0.entry(*peer).or_insert(new).dialed_at = now;
+            self.0.entry(*peer).or_insert(UnansweredJoin { since: now, is_counted: false });
         }
     }
 
-    /// Treats all peers as if they had just gone away.
-    pub fn end_backoff(&mut self) {
-        self.0.values_mut().for_each(|absent| absent.since = Instant::now());
-    }
-
     /// Returns the peers that have failed since the last call.
-    pub fn take_failed(&mut self) -> Vec<EndpointId> {
-        let missed = self.0.iter_mut().filter(|(_, absent)| !absent.counted);
-        let missed = missed.filter(|(_, absent)| absent.since.elapsed() >= DIAL_FAILED_AFTER);
-        missed
-            .map(|(peer, absent)| {
-                absent.counted = true;
-                *peer
-            })
-            .collect()
-    }
-}
-
-impl FailedDial {
-    fn is_due(&self, now: Instant) -> bool {
-        let pause = (now.duration_since(self.since) / BACKOFF_DIVISOR).min(MAX_BACKOFF);
-        now.duration_since(self.dialed_at) >= pause
+    pub fn take_failed(&mut self, neighbors: &[EndpointId], now: Instant) -> Vec<EndpointId> {
+        self.0.retain(|peer, _| !neighbors.contains(peer));
+        let mut failed = Vec::new();
+        for (peer, join) in &mut self.0 {
+            if !join.is_counted && now - join.since >= DIAL_FAILED_AFTER {
+                join.is_counted = true;
+                failed.push(*peer);
+            }
+        }
+        failed
     }
 }
 
@@ -367,25 +338,22 @@ mod tests {
     }
 
     #[test]
-    fn absent_peers_are_asked_less_and_less_often() {
-        let mut history = DialHistory::default();
-        let all = || vec![id(1), id(2), id(3)];
-        assert_eq!(history.due(all(), &[id(3)]), [id(1), id(2)]);
-        assert!(history.0.is_empty(), "the topic may have no room for them");
-        history.record(&[id(1), id(2)]);
-        assert_eq!(history.0.len(), 2);
-        let ago = |seconds| Instant::now().checked_sub(Duration::from_secs(seconds)).unwrap();
-        history.0.insert(id(1), FailedDial { since: ago(60), dialed_at: ago(3), counted: false });
-        history.0.insert(id(2), FailedDial { since: ago(60), dialed_at: ago(4), counted: false });
-        assert_eq!(history.due(all(), &[id(3)]), [id(2)]);
-        let mut missed = history.take_failed();
-        missed.sort();
-        let mut both = vec![id(1), id(2)];
-        both.sort();
-        assert_eq!(missed, both);
-        assert!(history.take_failed().is_empty(), "each is counted once");
-        // A peer that came back starts again without delay.
-        assert!(history.due(all(), &[id(1), id(2)]).contains(&id(3)));
-        assert_eq!(history.due(vec![id(1)], &[]), [id(1)]);
+    fn a_peer_counts_as_failed_once_for_each_absence() {
+        let mut joins = UnansweredJoins::default();
+        let start = Instant::now();
+        let later = start + DIAL_FAILED_AFTER;
+        joins.record(&[id(1), id(2)], start);
+        assert_eq!(joins.take_failed(&[], start), []);
+        joins.record(&[id(1)], later);
+        assert_eq!(joins.take_failed(&[id(2)], later), [id(1)]);
+        assert_eq!(joins.take_failed(&[], later), [], "each is counted once");
+
+        assert_eq!(joins.take_failed(&[id(1)], later), []);
+        joins.record(&[id(1)], later);
+        assert_eq!(
+            joins.take_failed(&[], later + DIAL_FAILED_AFTER),
+            [id(1)],
+            "it was back in between"
+        );
     }
 }

@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::net::{dial_backoff::dial, stack::StackHandle};
+use crate::net::{dial::dial, stack::StackHandle};
 
 /// Connections kept open for later requests.
 const MAX_IDLE: usize = 64;
@@ -93,10 +93,10 @@ struct PooledConnection {
 }
 
 /// Locked while connecting, so that concurrent requests to a peer share one connection.
-type Line<C> = Arc<tokio::sync::Mutex<Dialled<C>>>;
+pub type SharedDial<C> = Arc<tokio::sync::Mutex<Dialled<C>>>;
 
-struct Dialled<C> {
-    open: Option<C>,
+pub struct Dialled<C> {
+    pub open: Option<C>,
     /// Time and error of the last failed attempt.
     failed: Option<(Instant, DialError)>,
 }
@@ -108,7 +108,7 @@ impl<C> Default for Dialled<C> {
 }
 
 struct PoolState {
-    line: Line<PooledConnection>,
+    line: SharedDial<PooledConnection>,
     used: Instant,
 }
 
@@ -195,7 +195,7 @@ impl ConnectionPool {
         }
     }
 
-    fn line(&self, peer: EndpointId) -> Line<PooledConnection> {
+    fn line(&self, peer: EndpointId) -> SharedDial<PooledConnection> {
         let mut kept = self.kept.lock();
         if kept.len() >= MAX_IDLE && !kept.contains_key(&peer) {
             // Requests in flight are not interrupted: a connection closes when its last user drops it.
@@ -203,7 +203,8 @@ impl ConnectionPool {
             oldest.and_then(|peer| kept.remove(&peer));
         }
         let used = Instant::now();
-        let kept = kept.entry(peer).or_insert_with(|| PoolState { line: Line::default(), used });
+        let kept =
+            kept.entry(peer).or_insert_with(|| PoolState { line: SharedDial::default(), used });
         kept.used = used;
         kept.line.clone()
     }
@@ -215,8 +216,8 @@ fn open(connection: &WeakConnectionHandle) -> Option<Connection> {
 
 /// Returns the open connection, or dials. Callers that wait for the same attempt share its failure. Otherwise
 /// each would wait for its own timeout, one after the other.
-async fn connect_shared<C: Clone>(
-    line: &Line<C>,
+pub async fn connect_shared<C: Clone>(
+    line: &SharedDial<C>,
     is_open: impl Fn(&C) -> bool,
     dial: impl Future<Output = Result<C, DialError>>,
 ) -> Result<C, DialError> {
@@ -249,7 +250,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_callers_share_a_failed_attempt_and_later_ones_retry() {
-        let (line, dialled) = (Line::<u8>::default(), AtomicUsize::new(0));
+        let (line, dialled) = (SharedDial::<u8>::default(), AtomicUsize::new(0));
         let dead = || async {
             dialled.fetch_add(1, Ordering::Relaxed);
             sleep(CONNECT_TIMEOUT).await;

@@ -3,7 +3,7 @@
 //! `docs/spec/protocol.md` describes the wire format.
 
 pub(super) mod claims;
-mod connection_pool;
+pub mod connection_pool;
 mod fetcher;
 pub mod reputation;
 pub mod request;

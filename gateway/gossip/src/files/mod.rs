@@ -37,9 +37,15 @@ use tokio_util::io::StreamReader;
 
 use crate::{
     Gossip,
-    fetch::{UNKNOWN, reputation::PeerReputation, wire},
+    fetch::{
+        DialError, UNKNOWN,
+        connection_pool::{SharedDial, connect_shared},
+        reputation::PeerReputation,
+        wire,
+    },
     net::{
         connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
+        dial::dial_without_waiting,
         stack::StackHandle,
     },
     peer_id,
@@ -60,7 +66,6 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// For each step before the first chunk.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-const DIAL_BACKOFF: Duration = Duration::from_secs(60);
 
 pub struct FileTransfers {
     stack: Arc<StackHandle>,
@@ -68,31 +73,9 @@ pub struct FileTransfers {
     reputation: Arc<PeerReputation>,
     source: OnceLock<Weak<dyn FileSource>>,
     inbound: ConnectionLimiter,
-    /// An entry is locked while dialing, so that concurrent requests share the result.
-    outbound: Mutex<HashMap<EndpointId, Arc<tokio::sync::Mutex<Dial>>>>,
+    outbound: Mutex<HashMap<EndpointId, SharedDial<Connection>>>,
     sending: TransferLimiter,
     receiving: TransferLimiter,
-}
-
-#[derive(Default)]
-enum Dial {
-    #[default]
-    None,
-    Open(Connection),
-    Failed {
-        at: Instant,
-        was_online: bool,
-    },
-}
-
-impl Dial {
-    fn is_current(&self) -> bool {
-        match self {
-            Self::None => false,
-            Self::Open(connection) => connection.close_reason().is_none(),
-            Self::Failed { at, .. } => at.elapsed() < DIAL_BACKOFF,
-        }
-    }
 }
 
 struct TransferLimiter(PeerLimiter, Arc<Semaphore>);
@@ -225,29 +208,31 @@ impl FileTransfers {
         timeout(CHUNK_TIMEOUT, send.stopped()).await?.map(drop).map_err(io::Error::other)
     }
 
+    /// Returns the open connection to a member, or dials it.
     async fn connect(&self, peer: EndpointId) -> io::Result<Connection> {
-        let entry = {
-            let mut outbound = self.outbound.lock();
-            outbound.retain(|_, dial| {
-                Arc::get_mut(dial).is_none_or(|dial| dial.get_mut().is_current())
-            });
-            outbound.entry(peer).or_default().clone()
-        };
-        let mut dial = entry.lock().await;
-        let is_online = self.stack.connection_tracker().path(&peer).is_some();
-        if !dial.is_current()
-            || (is_online && matches!(*dial, Dial::Failed { was_online: false, .. }))
-        {
+        let dial = async {
             let endpoint = self.stack.endpoint();
-            *dial = match timeout(STEP_TIMEOUT, endpoint.connect(peer, FILES_ALPN)).await {
-                Ok(Ok(connection)) => Dial::Open(connection),
-                _ => Dial::Failed { at: Instant::now(), was_online: is_online },
-            };
-        }
-        match &*dial {
-            Dial::Open(connection) => Ok(connection.clone()),
-            _ => Err(io::Error::other("the member is unreachable, or its version has no files")),
-        }
+            let dial =
+                dial_without_waiting(&endpoint, self.stack.connection_tracker(), peer, FILES_ALPN);
+            match timeout(STEP_TIMEOUT, dial).await {
+                Ok(Ok(Some(connection))) => Ok(connection),
+                Ok(Err(error)) => Err(error.into()),
+                Ok(Ok(None)) | Err(_) => Err(DialError::TimedOut),
+            }
+        };
+        let connection = connect_shared(&self.shared_dial(peer), is_open, dial).await;
+        connection
+            .map_err(|_| io::Error::other("the member is unreachable, or its version has no files"))
+    }
+
+    /// Also removes the entries that have neither a request nor an open connection.
+    fn shared_dial(&self, peer: EndpointId) -> SharedDial<Connection> {
+        let mut outbound = self.outbound.lock();
+        outbound.retain(|_, dial| match Arc::get_mut(dial) {
+            Some(unused) => unused.get_mut().open.as_ref().is_some_and(is_open),
+            None => true,
+        });
+        outbound.entry(peer).or_default().clone()
     }
 
     fn source(&self) -> io::Result<Arc<dyn FileSource>> {
@@ -320,6 +305,10 @@ async fn read_chunk(from: &mut (impl AsyncRead + Unpin), remaining: &mut u64) ->
     let mut chunk = vec![0_u8; CHUNK_BYTES.min(*remaining) as usize];
     *remaining -= timeout(CHUNK_TIMEOUT, from.read_exact(&mut chunk)).await?? as u64;
     Ok(chunk.into())
+}
+
+fn is_open(connection: &Connection) -> bool {
+    connection.close_reason().is_none()
 }
 
 impl Gossip {

@@ -12,11 +12,9 @@ use iroh::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::Notify,
+    sync::{Notify, futures::Notified},
     time::{Instant, sleep, timeout, timeout_at},
 };
-
-use super::connection_tracker::ConnectionTracker;
 
 /// A peer is absent when it has not answered for this long, and gone after the second time.
 const ABSENT_AFTER: Duration = Duration::from_secs(12);
@@ -26,46 +24,10 @@ const ABSENT_INTERVAL: Duration = Duration::from_millis(2_500);
 const GONE_INTERVAL: Duration = Duration::from_secs(30);
 /// A peer waits for at most this many turns of others.
 const MAX_TURNS_AHEAD: u32 = 15;
-/// Ends before QUIC repeats its packets for the second time.
-const SHORT_DIAL: Duration = Duration::from_millis(2_800);
 /// A peer gets one dial of full length in this time, because looking up a new address can take longer.
 const FULL_DIAL_INTERVAL: Duration = Duration::from_secs(30 * 60);
-/// Waiting dials resume within this time, so that the first one that succeeds can cancel the others.
-const RESUME_SPREAD: Duration = Duration::from_millis(300);
 /// Beyond this, the peer that was dialed least recently is forgotten.
 const MAX_PEERS: usize = 1_024;
-
-/// Connects to a peer. Waits for its turns if it is absent, so the caller must set a timeout.
-pub async fn dial(
-    endpoint: &Endpoint,
-    tracker: &ConnectionTracker,
-    peer: EndpointId,
-    alpn: &[u8],
-) -> Result<Connection, ConnectError> {
-    let backoff = &tracker.backoff;
-    loop {
-        let resumed = backoff.resumed.notified();
-        let turn = match tracker.path(&peer) {
-            Some(_) => Turn::Full,
-            None => backoff.schedule.lock().take_turn(peer, Instant::now()),
-        };
-        match turn {
-            Turn::Full => return endpoint.connect(peer, alpn).await,
-            Turn::Short => {
-                let handshake =
-                    endpoint.connect_with_opts(peer, alpn, ConnectOptions::new()).await?;
-                if let Ok(result) = timeout(SHORT_DIAL, handshake).await {
-                    return Ok(result?);
-                }
-            }
-            Turn::Later(at) => {
-                if timeout_at(at, resumed).await.is_ok() {
-                    sleep(RESUME_SPREAD.mul_f64(rand::random())).await;
-                }
-            }
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 pub struct DialBackoff {
@@ -74,6 +36,16 @@ pub struct DialBackoff {
 }
 
 impl DialBackoff {
+    /// Decides how a peer without a connection may be dialed now.
+    pub(super) fn take_turn(&self, peer: EndpointId) -> Turn {
+        self.schedule.lock().take_turn(peer, Instant::now())
+    }
+
+    /// Completes when waiting dials should ask for their turn again.
+    pub(super) fn resumed(&self) -> Notified<'_> {
+        self.resumed.notified()
+    }
+
     /// Records a connection, whichever side has opened it.
     pub fn connected(&self, peer: &EndpointId) {
         if self.schedule.lock().connected(peer, Instant::now()) {
@@ -89,9 +61,12 @@ impl DialBackoff {
 }
 
 #[derive(Debug, PartialEq)]
-enum Turn {
+pub(super) enum Turn {
+    /// Dial until the caller's timeout.
     Full,
+    /// Dial for a few seconds.
     Short,
+    /// Do not dial before this time.
     Later(Instant),
 }
 
@@ -150,11 +125,16 @@ impl Schedule {
 mod tests {
     use std::ops::Range;
 
-    use iroh::{EndpointAddr, address_lookup::memory::MemoryLookup};
+    use iroh::{Endpoint, EndpointAddr, address_lookup::memory::MemoryLookup};
+    use tokio::time::timeout;
 
     use super::*;
     use crate::net::{
-        connection_tracker::tests::{ALPN, endpoint},
+        connection_tracker::{
+            ConnectionTracker,
+            tests::{ALPN, endpoint},
+        },
+        dial::{dial, dial_without_waiting},
         endpoint::add_hints,
     };
 
@@ -196,6 +176,9 @@ mod tests {
             let absent = Unanswered { since, next_turn: since + GONE_AFTER, last_full_dial: since };
             tracker.backoff.schedule.lock().peers.insert(peer.id(), absent);
         }
+        let at_once =
+            timeout(GONE_INTERVAL, dial_without_waiting(&here, &tracker, dialed.id(), ALPN));
+        assert!(at_once.await.unwrap().unwrap().is_none());
         let accept = async |at: &Endpoint| at.accept().await.unwrap().await.unwrap();
         let mut dialing = Box::pin(async {
             tokio::join!(dial(&here, &tracker, dialed.id(), ALPN), accept(&dialed))

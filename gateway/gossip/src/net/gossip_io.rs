@@ -27,7 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Span;
 
 use super::{
-    connection_limits::CLOSE_TOO_MANY, connection_tracker::ConnectionTracker, dial_backoff::dial,
+    connection_limits::CLOSE_TOO_MANY, connection_tracker::ConnectionTracker, dial::dial,
     duplicate_identity::DuplicateIdentity, endpoint, gossip_connection,
 };
 use crate::{

@@ -5,6 +5,7 @@ pub(super) mod blocked_peers;
 pub(super) mod connection_limits;
 pub(super) mod connection_tracker;
 mod dht_lookup;
+pub(super) mod dial;
 pub(super) mod dial_backoff;
 pub(super) mod dns;
 pub(super) mod duplicate_identity;

@@ -3,6 +3,7 @@
 mod document;
 pub(super) mod files;
 pub(super) mod phone;
+mod rights;
 mod session_task;
 mod tunnels;
 
@@ -47,6 +48,7 @@ use super::{
     session::{self, ClientInfo},
 };
 use document::Variant;
+use rights::RequestRights;
 use session_task::spawn_session;
 
 pub(super) type Answer = Response<Full<Bytes>>;
@@ -71,15 +73,8 @@ pub(super) async fn answer(
         let source = RequestSource::of(&client, request.headers(), &relay);
         return page.answer(request, source).await;
     }
-    let trusted = is_trusted(&client, &request, &relay);
-    let may_read = trusted || page_trust(&client, &request, &relay).is_some();
-    let viewer = || {
-        Viewer::new(
-            client.identity(may_read, request.headers(), relay.access.has_visitors()),
-            [].into(),
-            &relay.private,
-        )
-    };
+    let rights = RequestRights::of(&client, accepted.listener, &request, &relay);
+    let viewer = || Viewer::new(rights.identity.clone(), [].into(), &relay.private);
     let Some(place) = route(request.uri().path(), viewer, &relay) else {
         return unknown_path();
     };
@@ -88,7 +83,8 @@ pub(super) async fn answer(
     let scope = match place {
         RelayRoute::Health => return health(&relay, HealthCheck::of(request.uri())).await,
         RelayRoute::UnknownTopic(name) => {
-            let requested = name.clone().filter(|_| trusted && is_upgrade(&request));
+            let may_visit = rights.is_trusted_client && is_upgrade(&request);
+            let requested = if may_visit { name.clone() } else { None };
             match (visit(&relay, requested).await, name) {
                 (Ok(scope), _) => scope,
                 // Browsers do not tell a page why a websocket failed, so it gets one that refuses everything.
@@ -119,7 +115,8 @@ pub(super) async fn answer(
     }
     let headers = request.headers();
     if is_upgrade(&request) {
-        return upgrade(request, client, accepted, (scope, is_unjoined), relay, permit, tasks);
+        let session = SessionRequest { client, rights, scope, is_unjoined };
+        return upgrade(request, session, accepted, relay, permit, tasks);
     }
     let notice = match &scope {
         Scope::Topic(name) if is_unjoined => Some(advice(name)),
@@ -184,26 +181,19 @@ fn to_topic_view(path: &str) -> Answer {
     answer
 }
 
-/// `Some` for the gateway's own page, on this machine or with a session. The future ends with the session.
-fn page_trust(
-    client: &Client,
-    request: &Request<Incoming>,
-    relay: &Relay,
-) -> Option<BoxFuture<'static, ()>> {
-    let headers = request.headers();
-    relay.page.as_ref()?.trust(headers, RequestSource::of(client, headers, relay))
-}
-
-fn is_trusted(client: &Client, request: &Request<Incoming>, relay: &Relay) -> bool {
-    let origins = &relay.config.trusted_origins;
-    client.is_trusted(request.uri(), request.headers(), origins, &relay.own_urls)
+/// What is known about a client that asks for a websocket.
+struct SessionRequest {
+    client: Client,
+    rights: RequestRights,
+    scope: Scope,
+    /// The scope is a topic that this gateway has not joined.
+    is_unjoined: bool,
 }
 
 fn upgrade(
     request: Request<Incoming>,
-    client: Client,
+    SessionRequest { client, rights, scope, is_unjoined }: SessionRequest,
     Accepted { connection, here, .. }: Accepted,
-    (scope, is_unjoined): (Scope, bool),
     relay: Arc<Relay>,
     permit: Arc<OwnedSemaphorePermit>,
     tasks: &Tasks,
@@ -212,9 +202,9 @@ fn upgrade(
         Ok(key) => switching_protocols(key),
         Err(why) => return bad_upgrade(why),
     };
-    let signed_out = page_trust(&client, &request, &relay);
-    let is_own_page = signed_out.is_some();
-    let trusted = is_own_page || is_trusted(&client, &request, &relay);
+    let is_own_page = rights.is_own_page();
+    let RequestRights { is_trusted_client, signed_out, identity } = rights;
+    let trusted = is_own_page || is_trusted_client;
     let subprotocol = relay.page.as_ref().and_then(|page| page.subprotocol(request.headers()));
     // Other web pages are limited like remote clients, even on this machine.
     let rates = if client.local && trusted {
@@ -226,7 +216,6 @@ fn upgrade(
         }
     };
     let asking = client.for_queries(connection, trusted, request.headers());
-    let identity = client.identity(trusted, request.headers(), relay.access.has_visitors());
     let urls = client.urls(here, request.headers(), &relay.config);
     let viewer = SharedViewer::new(asking, identity, &relay.private)
         .with_request(urls, client_headers(request.headers()));

@@ -16,7 +16,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use url::Url;
 
-use super::{Answer, is_trusted, page_trust, refusal, with_cors};
+use super::{Answer, refusal, rights::RequestRights, with_cors};
 use crate::{
     Action, Relay,
     forwarded::{Accepted, Client, ListenerKind},
@@ -51,35 +51,35 @@ pub(crate) async fn answer(
     if let Some(origin) = implied_origin(request.headers()) {
         request.headers_mut().entry(ORIGIN).or_insert(origin);
     }
-    let is_phone = accepted.listener == ListenerKind::Phone;
-    let is_own_page = !is_phone && page_trust(&client, &request, &relay).is_some();
-    let trusted = is_own_page || is_trusted(&client, &request, &relay);
-    let identity = client.identity(trusted, request.headers(), relay.access.has_visitors());
-    let host =
-        request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("127.0.0.1");
-    let base_url = match relay.config.urls().next().filter(|_| client.is_proxied) {
-        Some(url) => url.replacen("ws", "http", 1).trim_end_matches('/').to_owned(),
-        None if accepted.listener == ListenerKind::Tls => format!("https://{host}"),
-        None => format!("http://{host}"),
+    let rights = RequestRights::of(&client, accepted.listener, &request, &relay);
+    let is_own_page = rights.is_own_page();
+    let requester = Requester {
+        relay: relay.clone(),
+        identity: rights.identity,
+        is_phone: accepted.listener == ListenerKind::Phone,
+        is_own_page,
     };
-    let (own_urls, shared) = (relay.own_urls.clone(), relay.clone());
-    let rights = Box::new(move |key: Option<PublicKey>| {
-        // That port serves only owners and guests. Under access rules, the own page is a signed-in one.
-        let is_owner = is_phone && key.is_some_and(|key| shared.serves_phone_of(&key));
-        let identity = if is_owner && identity.role == Role::Remote {
-            Role::Program.into()
-        } else {
-            identity.clone()
-        };
-        rights(
-            &shared,
-            identity,
-            key,
-            if is_phone { Some(is_owner) } else { is_own_page.then_some(true) },
-        )
-    });
-    (relay.files)(request, FileClient { rights, is_own_page, link_topics, own_urls, base_url })
-        .await
+    let client = FileClient {
+        rights: Box::new(move |key| requester.rights_with(key)),
+        is_own_page,
+        link_topics,
+        own_urls: relay.own_urls.clone(),
+        base_url: base_url(&client, accepted.listener, request.headers(), &relay),
+    };
+    (relay.files)(request, client).await
+}
+
+/// The URL under which the client reaches this gateway, for the links to its uploads.
+fn base_url(client: &Client, listener: ListenerKind, headers: &HeaderMap, relay: &Relay) -> String {
+    // A proxy may add TLS or a path, which only `relay.url` tells.
+    if client.is_proxied
+        && let Some(url) = relay.config.urls().next()
+    {
+        return url.replacen("ws", "http", 1).trim_end_matches('/').to_owned();
+    }
+    let scheme = if listener == ListenerKind::Tls { "https" } else { "http" };
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("127.0.0.1");
+    format!("{scheme}://{host}")
 }
 
 /// The topics in which the secret of a link counts. Links escape, so it counts only on this machine, and not for
@@ -105,41 +105,65 @@ fn implied_origin(headers: &HeaderMap) -> Option<HeaderValue> {
     // Browsers send no Fetch Metadata to addresses like 0.0.0.0, and a page can suppress `Referer`.
     let is_browser =
         headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
-    (is_browser && !headers.contains_key("sec-fetch-site"))
-        .then_some(HeaderValue::from_static("null"))
+    if is_browser && !headers.contains_key("sec-fetch-site") {
+        // The origin of a page that cannot be named, which is never trusted.
+        return Some(HeaderValue::from_static("null"));
+    }
+    None
 }
 
-/// The same rights as those to the notes of private topics. `access` overrides the access rules.
-fn rights(
-    relay: &Relay,
+/// The client of one request. Its key is known only when the crate `files` has verified its token.
+struct Requester {
+    relay: Arc<Relay>,
     identity: Identity,
-    key: Option<PublicKey>,
-    access: Option<bool>,
-) -> FileRights {
-    let key = key.filter(|key| !relay.moderation.rules().banned_pubkeys.contains_key(key));
-    let viewer = Viewer::new(identity, key.into_iter().collect(), &relay.private);
+    /// It uses the port for phones.
+    is_phone: bool,
+    is_own_page: bool,
+}
 
-    let is_allowed =
-        |action| access.unwrap_or_else(|| relay.access.refusal(&viewer, action).is_none());
-    let topics = |action| {
-        let is_guest = |topic| key.is_some_and(|key| relay.private.is_guest(topic, &key));
-        BTreeSet::from_iter(
-            viewer
-                .private_topics()
-                .iter()
-                .filter(|topic| is_allowed(action) || is_guest(topic))
-                .cloned(),
-        )
-    };
-    let is_owner = key.is_some_and(|key| relay.owners.contains(&key));
-    // Every client may write to replicas.
-    let is_member =
-        topics(Action::Write).iter().any(|topic| relay.private.way_out(topic) != WayOut::Replicas);
-    FileRights {
-        topics: topics(Action::Read),
-        is_trusted: viewer.is_trusted() && is_allowed(Action::Read),
-        may_upload: key.is_some()
-            && (is_owner || is_member || viewer.is_trusted() && is_allowed(Action::Write)),
-        is_owner,
+impl Requester {
+    /// The rights that a websocket with this key would have to the notes of private topics.
+    fn rights_with(&self, key: Option<PublicKey>) -> FileRights {
+        let relay = &self.relay;
+        let is_owners_phone = self.is_phone && key.is_some_and(|key| relay.serves_phone_of(&key));
+        let identity = if is_owners_phone && self.identity.role == Role::Remote {
+            Role::Program.into()
+        } else {
+            self.identity.clone()
+        };
+        let key = key.filter(|key| !relay.moderation.rules().banned_pubkeys.contains_key(key));
+        let viewer = Viewer::new(identity, key.into_iter().collect(), &relay.private);
+        let is_allowed = |action| {
+            if self.is_phone {
+                // That port serves only owners and guests, whatever the access rules are.
+                is_owners_phone
+            } else {
+                // Under access rules, the own page is a signed-in one.
+                self.is_own_page || relay.access.refusal(&viewer, action).is_none()
+            }
+        };
+        let may_read = is_allowed(Action::Read);
+        let may_write = is_allowed(Action::Write);
+
+        let mut topics = BTreeSet::new();
+        let mut is_member = false;
+        for topic in viewer.private_topics().iter() {
+            let is_guest = key.is_some_and(|key| relay.private.is_guest(topic, &key));
+            if may_read || is_guest {
+                topics.insert(topic.clone());
+            }
+            // Every client may write to replicas, so that gives no right to upload.
+            if (may_write || is_guest) && relay.private.way_out(topic) != WayOut::Replicas {
+                is_member = true;
+            }
+        }
+        let is_owner = key.is_some_and(|key| relay.owners.contains(&key));
+        let is_trusted_writer = viewer.is_trusted() && may_write;
+        FileRights {
+            topics,
+            is_trusted: viewer.is_trusted() && may_read,
+            may_upload: key.is_some() && (is_owner || is_member || is_trusted_writer),
+            is_owner,
+        }
     }
 }

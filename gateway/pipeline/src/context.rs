@@ -6,7 +6,7 @@ use nostr_gateway_protocol::{
     Event, EventId, PublicKey, TopicName, nip19::Address, references::Reference,
 };
 
-use crate::{Audience, EventReader, LocalReason, Placement, Seq, StoreError};
+use crate::{Audience, EventReader, LocalReason, LogEntry, Placement, Seq, StoreError};
 
 /// Stored events for each reference.
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ impl Referenced {
 
     /// Reads the event; `None` if it was removed since.
     pub async fn read(&self, reader: &dyn EventReader) -> Result<Option<Arc<Event>>, StoreError> {
-        let entry = reader.log_after(self.seq - 1, 1).await?.pop();
-        Ok(entry.filter(|entry| entry.seq == self.seq).map(|entry| entry.event))
+        let entry = LogEntry::read(reader, self.seq).await?;
+        Ok(entry.map(|entry| entry.event))
     }
 }

@@ -101,7 +101,7 @@ pub use joined_topics::{
     JoinSource, JoinedTopics, SavedPrivateTopic, SavedTopic, TopicStore, Visit, VisitHandler,
 };
 pub use kv::{KvChange, KvPair, KvStore, PUBLIC_DATA};
-pub use log_tail::LogTail;
+pub use log_tail::{LogPage, LogTail};
 pub use lookup::{AuthorStats, Lookup, LookupBudget, LookupError};
 pub use moderation::{Moderation, ModerationStore};
 pub use origin::{Origin, PeerId};

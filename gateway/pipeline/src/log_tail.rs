@@ -1,16 +1,52 @@
-//! Follows the event log, for consumers that work in batches.
+//! Reads the event log: one entry, one page, or all new entries as they come.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::{EventReader, LogEntry, Seq};
+use crate::{EventReader, LogEntry, Seq, StoreError};
 
 const PAGE: usize = 500;
 /// Entries of this time share a batch. It is short, so that they are still in memory.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// The next entries of the log.
+pub struct LogPage {
+    /// Oldest first. Those of removed events are left out.
+    pub entries: Vec<LogEntry>,
+    /// The cursor after this page.
+    pub end: Seq,
+}
+
+impl LogPage {
+    /// Reads what follows `cursor`: from memory if it is still there, and otherwise up to `max` entries from the
+    /// database. `head` must have been read before the call.
+    pub async fn read(
+        reader: &dyn EventReader,
+        cursor: Seq,
+        head: Seq,
+        max: usize,
+    ) -> Result<Self, StoreError> {
+        let entries = match reader.recent_log_after(cursor) {
+            Some(entries) => entries,
+            None => reader.log_after(cursor, max).await?,
+        };
+        // Without entries, all events up to the head were removed again.
+        let end = entries.last().map_or(head.max(cursor), |last| last.seq);
+        Ok(Self { entries, end })
+    }
+}
+
+impl LogEntry {
+    /// Reads one entry from the database; `None` if its event was removed.
+    pub async fn read(reader: &dyn EventReader, seq: Seq) -> Result<Option<Self>, StoreError> {
+        let next = reader.log_after(seq - 1, 1).await?.pop();
+        Ok(next.filter(|entry| entry.seq == seq))
+    }
+}
+
+/// Follows the log, for consumers that work in batches and have no use for errors.
 pub struct LogTail<'r> {
     reader: &'r dyn EventReader,
     /// The log is read up to here.
@@ -34,17 +70,15 @@ impl<'r> LogTail<'r> {
         if newest - self.cursor < PAGE as Seq {
             sleep(BATCH_DELAY).await;
         }
-        let entries = loop {
-            if let Some(entries) = self.reader.recent_log_after(self.cursor) {
-                break entries;
-            }
-            match self.reader.log_after(self.cursor, PAGE).await {
-                Ok(entries) => break entries,
+        loop {
+            match LogPage::read(self.reader, self.cursor, newest, PAGE).await {
+                Ok(page) => {
+                    self.cursor = page.end;
+                    return page.entries;
+                }
                 Err(error) => tracing::debug!(%error, "cannot read the event log; retrying"),
             }
             sleep(RETRY_DELAY).await;
-        };
-        self.cursor = entries.last().map_or(newest, |entry| entry.seq);
-        entries
+        }
     }
 }

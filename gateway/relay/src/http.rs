@@ -16,10 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, select_all},
-};
+use futures_util::{FutureExt, future::select_all};
 use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Version,

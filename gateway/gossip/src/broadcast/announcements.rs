@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
-use nostr_gateway_pipeline::{EventReader, Seq, StoreError};
+use nostr_gateway_pipeline::{EventReader, LogPage, Seq, StoreError};
 use nostr_gateway_protocol::{EventId, TopicName};
 use tokio::{sync::watch, time::Instant};
 
@@ -106,15 +106,9 @@ impl<V> HeldAnnouncements<V> {
             return pending().boxed();
         };
         async move {
-            let entries = match reader.recent_log_after(cursor) {
-                Some(entries) => entries,
-                None => reader.log_after(cursor, PAGE).await?,
-            };
+            let LogPage { entries, end } = LogPage::read(&*reader, cursor, head, PAGE).await?;
             let own = entries.iter().filter(|entry| entry.topic.as_ref() == Some(&topic));
-            Ok((
-                own.map(|entry| entry.event.id).collect(),
-                entries.last().map_or(head, |entry| entry.seq),
-            ))
+            Ok((own.map(|entry| entry.event.id).collect(), end))
         }
         .boxed()
     }

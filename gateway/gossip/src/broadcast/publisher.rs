@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
-    Audience, EphemeralEvent, EventReader, LogEntry, PrivateTopics, Seq, WayOut,
+    Audience, EphemeralEvent, EventReader, LogEntry, LogPage, PrivateTopics, Seq, WayOut,
     metrics::{CauseLabels, Metrics},
     origin::swarm_name,
 };
@@ -175,17 +175,15 @@ impl LogPublisher {
     /// Queues all events up to `newest` for the topics that keep up.
     async fn advance(&mut self, newest: Seq) {
         while self.cursor < newest {
-            let entries = match self.reader.recent_log_after(self.cursor) {
-                Some(entries) => entries,
-                None => match self.reader.log_after(self.cursor, PAGE).await {
-                    Ok(entries) => entries,
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot read the event log; retrying");
-                        tokio::time::sleep(RETRY_INTERVAL).await;
-                        self.head.mark_changed();
-                        return;
-                    }
-                },
+            let page = LogPage::read(&*self.reader, self.cursor, newest, PAGE).await;
+            let LogPage { entries, end } = match page {
+                Ok(page) => page,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the event log; retrying");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    self.head.mark_changed();
+                    return;
+                }
             };
             let now = unix_now();
             for entry in &entries {
@@ -196,8 +194,7 @@ impl LogPublisher {
                     topic_queue.behind = Some(entry.seq - 1);
                 }
             }
-            // An empty result means that all events up to the head were removed again.
-            self.cursor = entries.last().map_or(newest, |entry| entry.seq);
+            self.cursor = end;
         }
     }
 

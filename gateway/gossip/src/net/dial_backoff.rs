@@ -6,14 +6,11 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use iroh::{
-    Endpoint, EndpointId,
-    endpoint::{ConnectError, ConnectOptions, Connection},
-};
+use iroh::EndpointId;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, futures::Notified},
-    time::{Instant, sleep, timeout, timeout_at},
+    time::Instant,
 };
 
 /// A peer is absent when it has not answered for this long, and gone after the second time.

@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
-use nostr_gateway_pipeline::{LogEntry, Seq, origin::swarm_name};
+use nostr_gateway_pipeline::{LogEntry, LogPage, Seq, origin::swarm_name};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::mpsc,
@@ -119,15 +119,14 @@ impl TopicSync {
                 && *entry.origin != *swarm
         };
         while cursor < head {
-            let entries = match reader.recent_log_after(cursor) {
-                Some(entries) => entries,
-                // After an error, the hourly deep round finds the events.
-                None => reader.log_after(cursor, PAGE).await.unwrap_or_default(),
+            let Ok(page) = LogPage::read(&**reader, cursor, head, PAGE).await else {
+                // The hourly deep round finds the events.
+                return false;
             };
-            if entries.iter().any(is_old) {
+            if page.entries.iter().any(is_old) {
                 return true;
             }
-            cursor = entries.last().map_or(head, |entry| entry.seq);
+            cursor = page.end;
         }
         false
     }

@@ -12,8 +12,8 @@ mod registry;
 use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
-    Audience, EphemeralEvent, EventReader, LogEntry, Owners, Previous, Reach, Scope, SharedViewer,
-    StoreError,
+    Audience, EphemeralEvent, EventReader, LogEntry, LogPage, Owners, Previous, Reach, Scope,
+    SharedViewer, StoreError,
 };
 use nostr_gateway_protocol::{Event, Filter, TopicName, room};
 use nostr_gateway_sys::clock::unix_now;
@@ -143,14 +143,11 @@ impl Subscriptions {
             if position >= head {
                 return Ok(());
             }
-            let entries = match self.reader.recent_log_after(position) {
-                Some(entries) => entries,
-                None => self.reader.log_after(position, PAGE).await?,
-            };
+            let LogPage { entries, end } =
+                LogPage::read(&*self.reader, position, head, PAGE).await?;
             let touched = {
                 let mut registry = self.lock();
-                // If the page is empty, the events were removed again, and there is nothing to deliver.
-                registry.position = entries.last().map_or(head, |last| last.seq);
+                registry.position = end;
                 registry.deliver(&entries, unix_now())
             };
             flush_queues(touched);

@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use nostr_gateway_pipeline::{Audience, EventReader, LocalReason, LogEntry, Seq, StoreError};
+use nostr_gateway_pipeline::{
+    Audience, EventReader, LocalReason, LogEntry, LogPage, Seq, StoreError,
+};
 use nostr_gateway_protocol::{PublicKey, kinds, nip19::Address, references::Reference};
 
 use super::{
@@ -109,15 +111,12 @@ impl ListReader {
         let mut again = BTreeSet::new();
         loop {
             let head = *self.reader.head().borrow();
-            let entries = match self.reader.recent_log_after(self.seq) {
-                Some(entries) => entries,
-                None => self.reader.log_after(self.seq, ENTRIES).await?,
-            };
-            let Some(last) = entries.last() else {
-                self.seq = self.seq.max(head);
+            let LogPage { entries, end } =
+                LogPage::read(&*self.reader, self.seq, head, ENTRIES).await?;
+            self.seq = end;
+            if entries.is_empty() {
                 break;
-            };
-            self.seq = last.seq;
+            }
             for LogEntry { event, reach, .. } in &entries {
                 match event.kind {
                     // It may have deleted a list.

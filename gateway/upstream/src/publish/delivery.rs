@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    EventReader, Receipt, Seq, StoreError,
+    EventReader, LogEntry, Receipt, Seq, StoreError,
     context::{OUTDATED, is_outdated},
 };
 use nostr_gateway_protocol::EventId;
@@ -55,10 +55,10 @@ async fn is_in_log(
     seq: Seq,
     choice: &PublishSelection,
 ) -> Result<bool, StoreError> {
-    let mut entries = reader.log_after(seq - 1, 1).await.inspect_err(|error| {
+    let entry = LogEntry::read(reader, seq).await.inspect_err(|error| {
         tracing::warn!(%error, "cannot read the event log");
     })?;
-    let Some(mut entry) = entries.pop().filter(|entry| entry.seq == seq) else { return Ok(false) };
+    let Some(mut entry) = entry else { return Ok(false) };
     choice.add_topic(&mut entry);
     Ok(!entry.reach.hidden.applies(!choice.topics.is_empty()))
 }

@@ -8,13 +8,14 @@ mod reconciling;
 mod strangers;
 
 use futures_util::{FutureExt, future::BoxFuture};
-use iroh::Endpoint;
+use iroh::{Endpoint, SecretKey, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
-    Audience, Candidate, Context, Count, Decision, Direction, EventWriter, IdSet, JoinSource,
-    LogEntry, MemorySecrets, Origin, Outcome, Placement, Policy, PolicyWorker, Presence, Reach,
-    Removal, Routes, Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, Seq, Span,
-    StartIngest, StoreError, Target, TopicIds, Viewer, Visit, VisitHandler, VisitPolicy, Withheld,
-    Write, WriteOutcome, retry::Discard,
+    Audience, Candidate, Context, Count, Decision, Direction, EventReader, EventWriter, IdSet,
+    Ingest, JoinSource, JoinedTopics, LogEntry, MemorySecrets, Origin, Outcome, PeerStore,
+    Placement, Policy, PolicyWorker, Presence, PrivateTopics, Reach, Removal, Routes, Routing,
+    SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, Seq, Span, StartIngest, StoreError,
+    Target, TopicIds, TopicStore, Viewer, Visit, VisitHandler, VisitPolicy, Withheld, Write,
+    WriteOutcome, retry::Discard,
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, VerifiedEvent,
@@ -22,6 +23,7 @@ use nostr_gateway_protocol::{
     frame::{MAX_EPHEMERAL_BYTES, MAX_GOSSIP_BYTES, SYNC_ALPN},
     hex,
     kinds::TopicPart,
+    limits::Limits,
 };
 use parking_lot::{Mutex, MutexGuard};
 use secp256k1::{Keypair, Message, SECP256K1};
@@ -36,6 +38,12 @@ use super::{
     discovery::dht_record::RecordKeys,
     topics::state::TopicState,
     *,
+};
+use crate::{
+    broadcast::publisher::LogPublisher,
+    config::SyncConfig,
+    fetch::{ConnectionPool, reputation::PeerReputation},
+    topics::launcher::TopicLauncher,
 };
 use nostr_gateway_pipeline::problems::{ProblemCode, ProblemSource};
 

@@ -1,12 +1,11 @@
 //! The pipeline's answer for one event: the outcome for its sender, and the grounds of a refusal for the
 //! operator.
 
-use nostr_gateway_protocol::Reason;
+use nostr_gateway_protocol::{Event, Reason, TopicName};
 
 use super::{
     Outcome, Remark,
     refusals::{Cause, Grounds},
-    worker::Successor,
 };
 
 pub(super) struct Answer {
@@ -57,4 +56,12 @@ impl Answer {
     pub fn refuse_verified(cause: Cause, reason: Reason) -> Self {
         Self::refused(Grounds::verified(cause, reason))
     }
+}
+
+/// A stored event to submit for the topic that has delivered an obsolete one.
+pub(crate) struct Successor {
+    pub event: Event,
+    pub topic: TopicName,
+    /// Records the obsolete event as discarded. Until then, members offer it again.
+    pub on_settled: Box<dyn FnOnce() + Send + Sync>,
 }

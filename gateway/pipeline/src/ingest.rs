@@ -32,9 +32,9 @@ use super::{
     recent_ephemeral::RecentEphemeral,
     refusals::{Cause, Refusals, Subject},
     reply::{Recorder, Reply},
-    worker::{self, Evaluation, Forward, Job, Shared, Successor},
+    worker::{self, Evaluation, Forward, Job, Shared},
 };
-use crate::metrics::Metrics;
+use crate::{answer::Successor, metrics::Metrics};
 use precheck::Prechecked;
 
 /// A received event, and the topics it is for.

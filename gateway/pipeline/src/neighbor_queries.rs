@@ -9,6 +9,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{
     Event, EventId, Filter, PublicKey, TopicName,
+    context::MAX_IDENTIFIER_BYTES,
     kinds::{self, Class},
     nip19::Address,
     references::Reference,
@@ -22,8 +23,7 @@ use crate::{
 
 /// The most events in one listing, and the most references in one lookup.
 pub const MAX_LISTED: usize = 500;
-/// The longest `d` tag that is looked up, in bytes.
-pub const MAX_IDENTIFIER_BYTES: usize = 255;
+
 /// The most references that are taken from one REQ.
 const MAX_REFERENCES: usize = 2_000;
 

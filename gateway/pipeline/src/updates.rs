@@ -1,9 +1,11 @@
 //! Updates: short notices that events are obsolete, because of a newer version or a request to delete or to
 //! vanish. A notice proves nothing. It only tells a gateway with such a copy to ask for the signed event.
 
-use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, kinds};
+use nostr_gateway_protocol::{
+    Event, EventId, PublicKey, TopicName, context::MAX_IDENTIFIER_BYTES, kinds,
+};
 
-use crate::{Seq, neighbor_queries::MAX_IDENTIFIER_BYTES};
+use crate::Seq;
 
 /// The first eight bytes of an id or a key.
 pub fn prefix(bytes: &[u8; 32]) -> u64 {

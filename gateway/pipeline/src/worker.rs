@@ -5,6 +5,7 @@
 //! thread. Any worker can continue with it.
 
 mod acceptance;
+mod checked;
 mod checks;
 mod conclusion;
 mod obsolete;
@@ -36,9 +37,8 @@ use super::{
     retry::Discard,
 };
 use crate::metrics::Metrics;
-use checks::{Checked, Obstacle};
+use checked::{Checked, Obstacle};
 use conclusion::conclude;
-pub(super) use obsolete::Successor;
 
 /// State shared by all worker threads.
 pub(super) struct Shared {

@@ -9,7 +9,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::PublicKey;
 
 use super::kv::Kv;
-use crate::{test_run::ScriptedHttp, wasm::capabilities::http::DomainRates};
+use crate::{scripted_http::ScriptedHttp, wasm::capabilities::http::DomainRates};
 
 /// Passed to every chain that is loaded. Cheap to clone.
 #[derive(Clone)]

@@ -35,6 +35,7 @@ pub mod package;
 pub mod program;
 mod recent;
 mod sanitize;
+mod scripted_http;
 mod shadow_waits;
 mod summary;
 pub mod test_run;

@@ -27,7 +27,7 @@ pub const MAX_ANSWERS: usize = 500;
 /// Events that one event answers, and as many that it quotes.
 const MAX_TARGETS: usize = 20;
 /// Longer `d` tags do not fit into a request to a neighbor.
-const MAX_IDENTIFIER_BYTES: usize = 255;
+pub const MAX_IDENTIFIER_BYTES: usize = 255;
 const REPORT: u16 = 1_984;
 
 /// A part of an event's context.

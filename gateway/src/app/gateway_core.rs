@@ -19,7 +19,7 @@ use crate::{
     metrics::Metrics,
     pipeline::{
         EventWriter, Ingest, JoinedTopics, Moderation, Policy, PrivateTopics, Routes, Routing,
-        StartIngest, StreamScopes, refusals::Refusals,
+        StartIngest, StoreError, StreamScopes, TopicStore, refusals::Refusals,
     },
     plugins::{self, ChainConfig, HostServices, Kv, PluginChain},
     protocol::{OwnUrls, limits::Limits},
@@ -296,4 +296,21 @@ async fn load_plugins(
     };
     let loaded = tasks::blocking(move || PluginChain::open(setup, services)).await;
     Ok(loaded.context("cannot load the plugins")??)
+}
+
+/// Adds the topics that were joined by command to those of the configuration. Events imported into them
+/// reach other gateways when the gateway runs and synchronizes with its neighbors.
+pub(super) async fn rejoin(core: &GatewayCore) -> Result<(), StoreError> {
+    let saved = core.store.joined_topics();
+    for topic in saved.private().await? {
+        // This includes private topics that were left: their events stay private.
+        core.private.set_joined(&topic.name, !topic.is_left);
+        core.joined.remove(&topic.name);
+    }
+    for topic in saved.load().await? {
+        if !topic.private && !core.private.contains(&topic.name) {
+            core.joined.insert(topic.name);
+        }
+    }
+    Ok(())
 }

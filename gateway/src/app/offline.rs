@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::gateway_core::GatewayCore;
+use super::gateway_core::{GatewayCore, rejoin};
 use crate::{
     audit::Audit,
     commands::{Gateway, Needs},
     config::Config,
     data_dir::DataDir,
     metrics::Metrics,
-    pipeline::{PrivateTopics, StoreError, TopicStore},
+    pipeline::PrivateTopics,
     relay, secrets,
     store::{Store, StoreSetup, refusals::RefusalLog},
 };
@@ -81,21 +81,4 @@ impl Offline {
             None => self.gateway.store.close().await,
         }
     }
-}
-
-/// Adds the topics that were joined by command to those of the configuration. Events imported into them
-/// reach other gateways when the gateway runs and synchronizes with its neighbors.
-pub(super) async fn rejoin(core: &GatewayCore) -> Result<(), StoreError> {
-    let saved = core.store.joined_topics();
-    for topic in saved.private().await? {
-        // This includes private topics that were left: their events stay private.
-        core.private.set_joined(&topic.name, !topic.is_left);
-        core.joined.remove(&topic.name);
-    }
-    for topic in saved.load().await? {
-        if !topic.private && !core.private.contains(&topic.name) {
-            core.joined.insert(topic.name);
-        }
-    }
-    Ok(())
 }

@@ -1,40 +1,32 @@
 //! Starts all parts of the gateway, and connects them with each other.
 
 mod problems;
+mod servers;
 
 use std::{
     path::Path,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use anyhow::Context;
 use nostr_gateway_files::{FileServices, Files};
-use tokio::net::TcpListener;
 
 use super::{
     App, GatewayCore, Reload, Sites, banner::Banner, ports::Ports, reload::Reloading,
     restore::RestoreService,
 };
 use crate::{
-    admin::Admin,
     commands::{Gateway, Running},
     config::{Config, Sources},
     data_dir::DataDir,
     gossip::{self, Gossip, StartGossip, VisitRules},
     metrics::Metrics,
     owners::{OwnerService, OwnerSetup},
-    page::{Page, RateHistory, Sessions},
-    pipeline::{RotationPolicy, SecretStore, SiteRequests, UpstreamStore, VisitHandler},
-    problems::Problems,
+    page::Sessions,
+    pipeline::{RotationPolicy, SecretStore, UpstreamStore},
     protocol::{OwnUrls, limits::Limits},
-    relay::{
-        self, Access, ClientConnections, Homepage, Listener, Management, Moderator, RateLimits,
-        Relay,
-    },
+    relay::{self, ClientConnections, Listener, Moderator},
     secrets,
     service_manager::{self, Handover},
     store::NeighborQueries,
@@ -42,6 +34,7 @@ use crate::{
     tasks::Tasks,
     upstream::{Intake, StartStreams, StreamSetup, Streams},
 };
+use servers::RelayServices;
 
 impl App {
     /// Starts all parts. Only those that the gateway cannot run without cause an error; other failures are
@@ -156,16 +149,6 @@ impl App {
             data_dir,
         })
     }
-}
-
-/// The started parts that only the relay's server still needs.
-struct RelayServices {
-    owners: Arc<OwnerService>,
-    subscriptions: Arc<Subscriptions>,
-    page: Option<Box<dyn Homepage>>,
-    site_requests: SiteRequests,
-    files: Arc<Files>,
-    problems: Arc<Problems>,
 }
 
 /// What the steps of the start share.
@@ -417,109 +400,5 @@ impl<'a> Startup<'a> {
         let gateway =
             Gateway::new(self.data_dir.to_owned(), self.local.clone(), self.moderator.clone());
         Arc::new(Gateway { secrets: Some(self.secrets.clone()), running: Some(running), ..gateway })
-    }
-
-    fn start_page(&self, gateway: Arc<Gateway>, sessions: Arc<Sessions>) -> Box<dyn Homepage> {
-        let Self { config, metrics, background, .. } = self;
-        let rates = RateHistory::new(metrics.clone(), gateway.refusals.clone());
-        background.spawn("rates", rates.clone().run(background.token().clone()));
-        let pictures = config.relay.page_pictures;
-        Box::new(Page { gateway, sessions, rates, pictures })
-    }
-
-    /// Serves the control socket, and the admin listener if its port is bound.
-    fn start_admin(
-        &self,
-        admin_socket: Option<TcpListener>,
-        gateway: Arc<Gateway>,
-        problems: Arc<Problems>,
-        gossip: &Arc<Gossip>,
-        streams: &Arc<Streams>,
-    ) {
-        let Self { config, metrics, background, .. } = self;
-        let GatewayCore { store, plugins, .. } = &self.local;
-        let admin = Arc::new(Admin {
-            hosts: config.admin.hosts.clone(),
-            metrics: metrics.clone(),
-            measure: Box::new({
-                let (gossip, plugins, streams) = (gossip.clone(), plugins.clone(), streams.clone());
-                let (store, dropped) = (store.clone(), metrics.log_lines_dropped.clone());
-                move || {
-                    dropped.inner().store(crate::log_queue::dropped(), Ordering::Relaxed);
-                    store.measure();
-                    gossip.measure();
-                    plugins.measure();
-                    streams.measure();
-                }
-            }),
-            gateway,
-            problems,
-        });
-        match crate::admin::socket::ControlSocket::bind(self.data_dir) {
-            Ok(socket) => {
-                background.spawn("control", admin.clone().run_control(socket, background.clone()));
-            }
-            Err(error) => tracing::error!(
-                "cannot create the control socket: {error}; commands like `nostr-gateway status` \
-                 will not work"
-            ),
-        }
-        if let Some(socket) = admin_socket {
-            background.spawn("admin", admin.run(socket, background.clone()));
-        }
-    }
-
-    fn relay(&self, gossip: &Arc<Gossip>, services: RelayServices) -> Relay {
-        let RelayServices { owners, subscriptions, page, site_requests, files, problems } =
-            services;
-        let config = self.config;
-        let GatewayCore { store, moderation, ingest, joined, private, .. } = self.local.clone();
-        let rooms = Arc::new(relay::Rooms::new(
-            gossip.room_keys(),
-            private.clone(),
-            store.owners().clone(),
-            moderation.clone(),
-            subscriptions.clone(),
-        ));
-        self.background.spawn("rooms", rooms.clone().run(self.background.token().clone()));
-        Relay {
-            rooms,
-            root: owners,
-            files: Box::new(move |request, client| {
-                let files = files.clone();
-                Box::pin(async move { files.answer(request, client).await })
-            }),
-            query_policy: self.local.plugins.clone(),
-            lookup: gossip.lookup(),
-            owners: store.owners().clone(),
-            access: Access::new(&config.access, moderation.clone()),
-            rates: RateLimits::new(config.rates.clone()),
-            connections: self.connections.clone(),
-            management: Management::new(self.moderator.clone()),
-            page,
-            moderation,
-            search: config.storage.search,
-            syncs: relay::ReconciliationLimits::new(config.relay.max_negentropy_events),
-            silent_proxy: AtomicBool::default(),
-            tunnel_warning: self.tunnel_warning.clone(),
-            tls_warning: Default::default(),
-            old_http_warning: Default::default(),
-            config: config.relay.clone(),
-            limits: Limits::from(&config.limits),
-            ingest,
-            reader: store,
-            subscriptions,
-            topics: joined,
-            visit_handler: (config.topics.join_on_visit > 0)
-                .then(|| gossip.membership().clone() as Arc<dyn VisitHandler>),
-            private,
-            site_requests,
-            own_urls: self.own_urls.clone(),
-            metrics: self.metrics.clone(),
-            health: Box::new(move |check| {
-                let problems = problems.clone();
-                Box::pin(async move { problems.public_health(check).await })
-            }),
-        }
     }
 }

@@ -7,9 +7,9 @@ use super::{Failure, GlobalArgs, Outcome, Printed, Session, print, sync};
 use crate::{
     commands::{
         Command,
-        owner::{OwnerAdd, bring::parts},
+        owner::{OwnerAdd, TIMELINE_HINT, bring::parts},
         sync::RelaySync,
-        timeline, topic,
+        topic,
     },
     protocol::{TopicName, normal_url},
 };
@@ -60,6 +60,6 @@ pub(super) fn run(args: BringArgs, global: &GlobalArgs) -> Outcome {
         }
     }
     outcome.and(output.print(json!({ "npub": key.npub(), "results": results }), || {
-        format!("{} {}\n", timeline::HINT, key.npub())
+        format!("{} {}\n", TIMELINE_HINT, key.npub())
     }))
 }

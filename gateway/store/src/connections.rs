@@ -1,6 +1,6 @@
 //! Opens the connections of the writer and the reader threads, and upgrades data from earlier versions.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use nostr_gateway_protocol::Event;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, params};
@@ -12,9 +12,7 @@ use super::{
     tag_keys::tag_keys,
     write::{deletion_requests, page_cache::PageCache},
 };
-
-/// How long the writer and the small tables wait for the lock of another program.
-pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::sqlite::BUSY_TIMEOUT;
 
 /// Connections for reader threads: one for long queries of clients, one for reconciliation with peers, three
 /// for everything else. Pipeline workers open their own.

@@ -19,10 +19,7 @@ use super::{
     memory::{bloom::prefix, topic_versions::ChangeTracker},
     owners::deferred_sharing::awaits_target,
     removed_private, versions,
-    write::{
-        remove,
-        tombstones::{self, Deleted},
-    },
+    write::tombstones::{self, Deleted},
 };
 
 /// Limit on the saved readers of one deleted event, and on rows of `deleted_ids` read to find them.
@@ -80,7 +77,7 @@ fn stored(
 ) -> rusqlite::Result<Option<Placement>> {
     let (author, mut found) = (&request.pubkey, Vec::new());
     for &row in rows {
-        let event = remove::read_event(connection, row)?;
+        let event = event_rows::read_event(connection, row)?;
         if !tombstones::may_delete(&event, author) && !readers(&event).any(|key| key == *author) {
             continue;
         }

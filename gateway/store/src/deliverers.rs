@@ -5,7 +5,7 @@ use nostr_gateway_pipeline::{PeerId, StoreError, budget::Pool};
 use nostr_gateway_protocol::{EventId, Filter, TopicName};
 use rusqlite::{Connection, params};
 
-use crate::{Store, accounts, audience, event_rows, write::remove};
+use crate::{Store, accounts, audience, event_rows};
 
 /// Events per query. Between queries, no snapshot or connection is held.
 const PAGE: u32 = 100;
@@ -50,7 +50,7 @@ impl Store {
                     let snapshot = connection.unchecked_transaction()?;
                     let (page, mut matches) = (rows(&snapshot, account, peer, after)?, Vec::new());
                     for row in &page {
-                        let event = remove::read_event(&snapshot, *row)?;
+                        let event = event_rows::read_event(&snapshot, *row)?;
                         let is_in_topic = match &topic {
                             Some(name) => {
                                 audience::placement_of(&snapshot, *row)?.topics.contains(name)

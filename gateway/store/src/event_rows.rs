@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_protocol::{EventId, TopicName};
+use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension, params};
 
 /// The row of a stored event.
@@ -34,4 +34,35 @@ pub(super) fn topics_of(
         topics.extend(TopicName::new(&name?).ok());
     }
     Ok(topics)
+}
+
+/// Reads a stored event.
+pub(crate) fn read_event(connection: &Connection, row: i64) -> rusqlite::Result<Event> {
+    let json: Box<str> = connection
+        .prepare_cached("SELECT json FROM events WHERE row = ?1")?
+        .query_row([row], |found| found.get(0))?;
+    parse(&json)
+}
+
+pub(crate) fn parse(json: &str) -> rusqlite::Result<Event> {
+    // It was parsed before it was stored, so an error means that another program changed the file.
+    Event::parse(json).map_err(|error| {
+        rusqlite::Error::FromSqlConversionFailure(
+            0,
+            rusqlite::types::Type::Text,
+            error.to_string().into(),
+        )
+    })
+}
+
+pub(super) const MEMBER: &str =
+    "SELECT 1 FROM memberships WHERE topic = ?1 AND created_at = ?2 AND event = ?3";
+
+pub(crate) fn is_member(
+    connection: &Connection,
+    topic: i64,
+    created_at: i64,
+    event: i64,
+) -> rusqlite::Result<bool> {
+    connection.prepare_cached(MEMBER)?.exists([topic, created_at, event])
 }

@@ -37,7 +37,9 @@ pub mod data_dir;
 mod deletion_targets;
 mod deliverers;
 mod discarded;
+mod event_reader;
 mod event_rows;
+mod event_writer;
 mod files;
 mod hidden;
 mod maintenance;
@@ -71,30 +73,15 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    path::PathBuf,
-    sync::Arc,
-    thread::JoinHandle,
-};
+use std::{path::PathBuf, sync::Arc, thread::JoinHandle};
 
-use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    Budgets, Count, EventReader, EventWriter, IdSet, LogEntry, Origin, PeerId, Placement, Presence,
-    PrivateTopics, Related, Removal, Scan, Scope, Seq, Span, StoreError, TopicIds, Viewer, Write,
-    budget::{Class, Pool},
-    context::ByReference,
-    metrics::Metrics,
-    retry::Discard,
-    review::{PendingReview, Queued},
+    EventReader, EventWriter, PrivateTopics, Seq, StoreError, metrics::Metrics,
 };
-use nostr_gateway_protocol::{
-    Event, EventId, Filter, TopicName, VerifiedEvent, kinds::TopicPart, references::Reference,
-};
-use nostr_gateway_sys::{clock::unix_now, tasks};
+use nostr_gateway_protocol::{Filter, TopicName};
+use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
 use rusqlite::Connection;
-use tokio::sync::watch;
 
 pub use accounts::AccountUse;
 pub use config::{RetentionConfig, StorageConfig};
@@ -118,7 +105,7 @@ pub use tables::{
 
 use maintenance::{Checkpointing, Maintenance, MaintenanceHandle, RetentionFilter};
 use memory::{Loading, MemoryIndex, recent_log::RecentLog};
-use read::{pool::Readers, reader_pool::TimeSlice};
+use read::pool::Readers;
 use search::IndexerHandle;
 use totals::WHOLE_STORE;
 use write::{
@@ -311,284 +298,5 @@ impl Store {
             writer.into_iter().chain(readers).for_each(|thread| drop(thread.join()));
         })
         .await;
-    }
-}
-
-impl EventWriter for Store {
-    fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
-        if self.retention_filter.refuses(event, topics, self.owners(), unix_now) {
-            return Ok(Presence::PastRetention);
-        }
-        if read::presence::is_surely_new(&self.memory, event) {
-            return Ok(Presence::Unknown);
-        }
-        let (presence, position) = match self.recent_presence(&event.id, topics) {
-            Some(recent) => recent,
-            None => self
-                .readers
-                .with_own_connection(|connection| {
-                    read::presence::presence(connection, &self.memory, event, topics)
-                })
-                .inspect_err(|error| self.note_failure(error))?,
-        };
-        if presence == Presence::Known && !self.on_disk.has(position) {
-            self.writes.send_and_wait(WriteCommand::flush)?;
-        }
-        Ok(presence)
-    }
-
-    fn budgets(&self) -> Budgets {
-        self.memory.budgets.clone()
-    }
-
-    fn is_past_cutoff(&self, event: &Event, topics: &[TopicName], pool: Pool) -> bool {
-        self.retention_filter.is_past_cutoff(event, topics, pool)
-            && !self.memory.budgets.authors().is_admitted(&event.pubkey)
-    }
-
-    fn is_past_cutoff_of_streams(&self, event: &Event, topics: &[TopicName]) -> bool {
-        self.retention_filter.is_past_cutoff_of(Class::Streamed, event, topics)
-            && !self.memory.budgets.authors().is_admitted(&event.pubkey)
-            && !self.owners().contains(&event.pubkey)
-    }
-
-    fn keep(&self, id: &EventId) -> Result<(), StoreError> {
-        self.keep_event(id)
-    }
-
-    fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
-        self.related_to(event, origin).inspect_err(|error| self.note_failure(error))
-    }
-
-    fn context_topics(&self, event: &Event) -> Result<BTreeSet<TopicName>, StoreError> {
-        self.readers.with_own_connection(|connection| {
-            read::context::topics(connection, &self.memory, event)
-        })
-    }
-
-    fn successor(&self, event: &Event, topic: &TopicName) -> Result<Option<Event>, StoreError> {
-        self.readers.with_own_connection(|connection| {
-            let snapshot = connection.unchecked_transaction()?;
-            Ok(read::successor::find(&snapshot, event, topic, self.is_private(topic))?)
-        })
-    }
-
-    fn delete_older_versions(
-        &self,
-        event: &VerifiedEvent,
-        placement: &Placement,
-    ) -> Result<(), StoreError> {
-        write::deletion_requests::delete_late_version(self, event.clone(), placement.clone())
-    }
-
-    fn conceals(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
-        self.readers.with_own_connection(|connection| {
-            Ok(read::related::conceals(connection, event, viewer)?)
-        })
-    }
-
-    fn write(&self, write: Write) -> Result<(), StoreError> {
-        self.writes.backpressure.admit();
-        self.writes.send(WriteCommand::Write(Box::new(write)))
-    }
-
-    fn hold_for_review(&self, review: PendingReview, done: Queued) {
-        self.queue_review(review, done);
-    }
-
-    fn record_unconfirmed(&self, id: EventId, topic: TopicName, peer: PeerId) {
-        self.add_unconfirmed(id, topic, peer);
-    }
-
-    fn remove(&self, removal: Removal) -> Result<u64, StoreError> {
-        let (answer, removed) = crossbeam_channel::bounded(1);
-        let answer = Box::new(move |result| drop(answer.send(result)));
-        self.writes.send(WriteCommand::Remove(removal, answer))?;
-        removed.recv().map_err(|_| StoreError::Closed)?
-    }
-
-    fn record_discarded(&self, event: &VerifiedEvent, discard: Discard) {
-        if self.failing.is_disk_full() {
-            return;
-        }
-        let is_private = discard.topic.as_ref().is_some_and(|topic| self.is_private(topic));
-        let is_stranger = self.memory.budgets.class_of(&event.pubkey) == Class::Stranger;
-        let record = discarded::Record::new(event, &discard, is_private, is_stranger);
-        self.refusals.add(&self.writes, discard.topic, record);
-    }
-}
-
-impl EventReader for Store {
-    fn head(&self) -> watch::Receiver<Seq> {
-        self.recent_log.head()
-    }
-
-    fn head_first(&self) -> watch::Receiver<Seq> {
-        self.recent_log.head_first()
-    }
-
-    fn log_after(&self, seq: Seq, max: usize) -> BoxFuture<'_, Result<Vec<LogEntry>, StoreError>> {
-        self.query(move |connection| query::log_after(connection, seq, max))
-    }
-
-    fn recent_log_after(&self, seq: Seq) -> Option<Vec<LogEntry>> {
-        self.recent_log.after(seq)
-    }
-
-    fn scan(&self, filters: Vec<Filter>, scope: Scope, viewer: Arc<Viewer>) -> Scan {
-        self.request_index_for(&filters);
-        let (mut out, scan) = Scan::new();
-        let memory = self.memory.clone();
-        let client = viewer.client().unwrap_or_else(|| self.readers.own());
-        let job = move |connection: &Connection, slice: TimeSlice| {
-            out.begin(Box::new(slice));
-            query::scan(connection, &memory, &filters, &scope, &viewer, out);
-        };
-        match self.readers.quick.run(client, Box::new(job)) {
-            Ok(()) => scan,
-            Err(error) => Scan::failed(error),
-        }
-    }
-
-    fn can_search(&self) -> bool {
-        self.memory.search.get().is_some()
-    }
-
-    fn count(
-        &self,
-        filters: Vec<Filter>,
-        scope: Scope,
-        viewer: Arc<Viewer>,
-    ) -> BoxFuture<'_, Result<Count, StoreError>> {
-        self.request_index_for(&filters);
-        let (memory, client) = (self.memory.clone(), viewer.client());
-        self.query_on(&self.readers.long, client, move |connection, gone| {
-            query::count(connection, &memory, &filters, &scope, &viewer, gone)
-        })
-    }
-
-    fn ids(
-        &self,
-        filter: Filter,
-        scope: Scope,
-        viewer: Arc<Viewer>,
-        max: usize,
-    ) -> BoxFuture<'_, Result<IdSet, StoreError>> {
-        self.request_index_for(std::slice::from_ref(&filter));
-        let (memory, client) = (self.memory.clone(), viewer.client());
-        self.query_on(&self.readers.long, client, move |connection, gone| {
-            query::ids(connection, &memory, &filter, &scope, &viewer, max, gone)
-        })
-    }
-
-    fn fetch(
-        &self,
-        topic: TopicName,
-        ids: Vec<EventId>,
-    ) -> BoxFuture<'_, Result<Vec<Arc<Event>>, StoreError>> {
-        self.fetch_by_id(topic, ids)
-    }
-
-    fn referenced(
-        &self,
-        names: BTreeSet<Reference>,
-    ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
-        self.find_context(names, read::context::named_rows)
-    }
-
-    fn answers(
-        &self,
-        targets: BTreeSet<Reference>,
-    ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
-        self.find_context(targets, |connection, _, target| {
-            read::context::answer_rows(connection, target)
-        })
-    }
-
-    fn missing(
-        &self,
-        topic: TopicName,
-        ids: Vec<EventId>,
-    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
-        self.missing_of(topic, ids)
-    }
-
-    fn operator_deleted_ids(
-        &self,
-        ids: Vec<EventId>,
-    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
-        self.find_removed(ids)
-    }
-
-    fn origins(
-        &self,
-        ids: Vec<EventId>,
-    ) -> BoxFuture<'_, Result<HashMap<EventId, Arc<str>>, StoreError>> {
-        self.origins_of(ids)
-    }
-
-    fn restricted(
-        &self,
-        ids: Vec<EventId>,
-    ) -> BoxFuture<'_, Result<HashMap<EventId, Placement>, StoreError>> {
-        self.find_restricted(ids)
-    }
-
-    fn hides_personal(
-        &self,
-        filters: Vec<Filter>,
-        viewer: Arc<Viewer>,
-    ) -> BoxFuture<'_, Result<bool, StoreError>> {
-        self.has_hidden_personal(filters, viewer)
-    }
-
-    fn topic_ids(
-        &self,
-        topic: TopicName,
-        part: TopicPart,
-        span: Span,
-        max: usize,
-    ) -> BoxFuture<'_, Result<TopicIds, StoreError>> {
-        let private = self.is_private(&topic);
-        self.query_on(&self.readers.comparisons, None, move |connection, _| {
-            query::topic_ids(connection, &topic, private, part, span, max, true)
-        })
-    }
-
-    fn stored_ids(
-        &self,
-        topic: TopicName,
-        part: TopicPart,
-        span: Span,
-        max: usize,
-    ) -> BoxFuture<'_, Result<TopicIds, StoreError>> {
-        let private = self.is_private(&topic);
-        self.query_on(&self.readers.comparisons, None, move |connection, _| {
-            query::topic_ids(connection, &topic, private, part, span, max, false)
-        })
-    }
-
-    fn discarded_ids(
-        &self,
-        topic: TopicName,
-        ids: Vec<EventId>,
-    ) -> BoxFuture<'_, Result<Vec<(u64, EventId)>, StoreError>> {
-        self.find_discarded(topic, ids)
-    }
-
-    fn kept_since(&self, topic: &TopicName) -> u64 {
-        self.retention_filter.open_since(topic, unix_now())
-    }
-
-    fn streams_since(&self, topic: &TopicName) -> u64 {
-        self.kept_since(topic).max(self.retention_filter.since(Class::Streamed, topic))
-    }
-
-    fn strangers_since(&self, topic: &TopicName) -> u64 {
-        self.retention_filter.strangers_since(topic)
-    }
-
-    fn version(&self, topic: &TopicName) -> u64 {
-        self.memory.versions.of(topic)
     }
 }

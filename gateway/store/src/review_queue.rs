@@ -10,11 +10,10 @@ use nostr_gateway_protocol::{EventId, Filter};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
-    Store, audience, discarded, files,
-    memory::topic_versions::ChangeTracker,
-    removed_private, stream_retries,
-    write::{queue::WriteCommand, remove},
+    Store, audience, discarded, files, memory::topic_versions::ChangeTracker, removed_private,
+    stream_retries, write::queue::WriteCommand,
 };
+use crate::event_rows;
 
 /// Limits of the queue for review: more than a person reviews.
 const MAX_EVENTS: i64 = 2_000;
@@ -248,7 +247,7 @@ fn placement(row: &Row<'_>, kind: u16) -> rusqlite::Result<Placement> {
 }
 
 pub(crate) fn read(row: &Row<'_>) -> rusqlite::Result<PendingReview> {
-    let event = remove::parse(row.get_ref("json")?.as_str()?)?;
+    let event = event_rows::parse(row.get_ref("json")?.as_str()?)?;
     Ok(PendingReview {
         placement: placement(row, event.kind)?,
         reason: row.get("reason")?,

@@ -9,12 +9,16 @@ use std::{
     ffi::{CStr, OsStr, OsString},
     fs, io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use nostr_gateway_sys::files::identity;
 use rusqlite::{Connection, OpenFlags, ffi};
 
 pub use nostr_gateway_sys::files::{flush, flush_folder};
+
+/// How long the writer and the small tables wait for the lock of another program.
+pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The refusal log. It does not count for the size of the store.
 pub(super) const REFUSALS: &str = "refusals.db";

@@ -22,8 +22,14 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use nostr_gateway_pipeline::{Previous, Reach, Role, ScanItem, WriteOutcome};
-use nostr_gateway_protocol::{Event, VerifiedEvent, kinds, test_events::Author};
+use nostr_gateway_pipeline::{
+    Count, EventReader, EventWriter, IdSet, Origin, Placement, Presence, Previous, Reach, Related,
+    Removal, Role, Scan, ScanItem, Scope, Span, TopicIds, Viewer, Write, WriteOutcome,
+    retry::Discard,
+};
+use nostr_gateway_protocol::{
+    Event, EventId, VerifiedEvent, kinds, kinds::TopicPart, test_events::Author,
+};
 use tokio::sync::oneshot;
 
 use super::*;

@@ -22,12 +22,13 @@ use super::{
     epoch_sender::{self, PublishTarget},
     epoch_swarm::{EpochSwarm, SwarmContext},
     error::PrivateTopicError,
-    handshake::{self, HandshakeError},
+    handshake,
     handshake_queue::HandshakeQueue,
-    introduction,
+    introduction, member,
     pending_introductions::PendingIntroductions,
     room::WriterRecorder,
     state::PrivateTopic,
+    stream::{HandshakeError, broken},
 };
 use crate::{
     broadcast::sender::TopicSender,
@@ -373,7 +374,7 @@ async fn start_handshakes(
     connections: &ConnectionPool,
     peer: EndpointId,
 ) -> Result<(), HandshakeError> {
-    let connection = connections.connect(peer).await.map_err(handshake::broken)?;
+    let connection = connections.connect(peer).await.map_err(broken)?;
     let (mut send, _receive) = handshake::initiate(private_topic, &connection).await?;
     let _ = send.finish();
     // Earlier releases refuse it.
@@ -383,10 +384,6 @@ async fn start_handshakes(
 
 fn members(private_topic: &PrivateTopic) -> Vec<EndpointId> {
     private_topic.others().into_iter().filter_map(endpoint).collect()
-}
-
-pub fn member(endpoint: &EndpointId) -> MemberId {
-    MemberId(*endpoint.as_bytes())
 }
 
 fn endpoint(member: MemberId) -> Option<EndpointId> {

@@ -10,7 +10,7 @@ use nostr_gateway_protocol::private::{
 };
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{PrivateTopic, PrivateTopicError, actor::member};
+use super::{PrivateTopic, PrivateTopicError, member};
 
 /// Other members that must have the same roster for it to count after it has expired. One is not enough,
 /// because it may be the one that was excluded since.

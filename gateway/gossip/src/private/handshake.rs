@@ -1,7 +1,7 @@
 //! The handshake that begins every direct stream of a private topic: both sides identify the topic, update to
 //! the newest roster and prove that they have its secret ("Direct streams" in `docs/spec/private-topics.md`).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use iroh::endpoint::{Connection, ReadError, ReadExactError, RecvStream, SendStream};
 use nostr_gateway_protocol::private::{
@@ -9,19 +9,17 @@ use nostr_gateway_protocol::private::{
     derive::{TopicKey, introduction_key, recovery_key},
     epochs::{EpochId, Input, Output, Refusal},
     message::{Handover, MAX_HELLO_BYTES, MAX_MESSAGE_BYTES, Message, Position},
-    proof::{Binding, EXPORTER_LABEL, Role},
+    proof::{Binding, Role},
 };
 use tokio::time::timeout;
-use zeroize::Zeroizing;
 
 use super::{
-    error::PrivateTopicError, introduction, recovery, registry::PrivateTopicRegistry,
+    introduction, recovery,
+    registry::PrivateTopicRegistry,
     state::PrivateTopic,
+    stream::{HANDSHAKE_TIMEOUT, HandshakeError, binding, broken, read_body, write},
 };
 use crate::fetch::UNKNOWN;
-
-/// Timeout of a whole handshake.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest message that contains only a position, in bytes.
 const MAX_POSITION_BYTES: usize = 1_024;
@@ -29,32 +27,6 @@ const MAX_POSITION_BYTES: usize = 1_024;
 /// The most messages between the positions and the proof: a hand-over or admissions, and further ones if
 /// something changed meanwhile.
 const MAX_BETWEEN: usize = 3;
-
-/// Why a handshake failed.
-#[derive(Debug, thiserror::Error)]
-pub enum HandshakeError {
-    /// The same for all reasons: the topic is unknown, or the peer is not a member.
-    #[error("unknown topic, or not a member")]
-    Unknown,
-    /// The peer has answered as for an unknown topic.
-    #[error("the peer does not know the topic, or does not accept this gateway")]
-    NotAccepted,
-    #[error("malformed message")]
-    Malformed,
-    #[error(transparent)]
-    Refused(Refusal),
-    /// The roster changed during the handshake. Another stream will find both sides up to date.
-    #[error("the two sides do not have the same roster yet")]
-    Apart,
-    #[error("the peer does not have the secret")]
-    Proof,
-    #[error("{0}")]
-    Broken(String),
-    #[error("timed out")]
-    Slow,
-    #[error(transparent)]
-    PrivateTopic(#[from] PrivateTopicError),
-}
 
 /// Opens a stream for a topic and does the handshake. Afterwards the peer is known to be a member, and both
 /// have the same roster. An ordinary request may follow.
@@ -296,50 +268,7 @@ impl Handshake<'_> {
     }
 }
 
-pub(super) async fn write(send: &mut SendStream, message: &Message) -> Result<(), HandshakeError> {
-    let bytes = message.encode();
-    let length = u32::try_from(bytes.len()).map_err(|_| HandshakeError::Malformed)?;
-    send.write_all(&length.to_be_bytes()).await.map_err(broken)?;
-    send.write_all(&bytes).await.map_err(broken)
-}
-
-pub(super) fn broken(error: impl std::fmt::Display) -> HandshakeError {
-    HandshakeError::Broken(error.to_string())
-}
-
 fn epoch(handover: &Handover) -> EpochId {
     let header = &handover.roster.header;
     EpochId { number: header.place.epoch, commitment: header.commitment }
-}
-
-/// Returns the values that bind tags and proofs to this connection.
-pub(super) fn binding(
-    connection: &Connection,
-    me: MemberId,
-    role: Role,
-) -> Result<Binding, HandshakeError> {
-    let mut material = Zeroizing::new([0; 32]);
-    connection.export_keying_material(&mut *material, EXPORTER_LABEL, &[]).map_err(|_| {
-        HandshakeError::Broken("the connection exports no keying material".to_owned())
-    })?;
-    let peer = MemberId(*connection.remote_id().as_bytes());
-    let (initiator, responder) = match role {
-        Role::Initiator => (me, peer),
-        Role::Responder => (peer, me),
-    };
-    Ok(Binding { material, initiator, responder })
-}
-
-async fn read_body(
-    receive: &mut RecvStream,
-    length: [u8; 4],
-    max: usize,
-) -> Result<Message, HandshakeError> {
-    let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-    if length == 0 || length > max {
-        return Err(HandshakeError::Malformed);
-    }
-    let mut bytes = Zeroizing::new(vec![0; length]);
-    receive.read_exact(&mut bytes).await.map_err(broken)?;
-    Message::decode(&bytes).map_err(|_| HandshakeError::Malformed)
 }

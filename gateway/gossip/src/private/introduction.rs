@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use super::{
     HandshakeError, PrivateTopic, Readers,
-    handshake::{HANDSHAKE_TIMEOUT, binding, broken, write},
     room::MAX_WRITERS,
+    stream::{HANDSHAKE_TIMEOUT, binding, broken, write},
 };
 
 const MAX_BYTES: usize = 512 << 10;

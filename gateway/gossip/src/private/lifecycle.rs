@@ -22,8 +22,7 @@ use nostr_gateway_sys::clock::unix_now;
 use zeroize::Zeroizing;
 
 use super::{
-    MemberList,
-    actor::member,
+    MemberList, member,
     persistence::{self, Details, TopicPersistence},
     removals::RemovalSource,
     state::{PrivateStatus, PrivateTopic, with_moment},

@@ -9,7 +9,7 @@
 //!   `handshake_queue.rs`).
 //! - `invite_records.rs` keeps invites usable after a rotation.
 //! - `confirmation.rs` pauses sending while the members are in doubt, as after `restore.rs` or `recovery.rs`.
-//! - `members.rs` knows members as people, also from `introduction.rs`, which brings their `readers.rs`.
+//! - `members.rs` lists the members. `introduction.rs` brings their `names.rs` and `readers.rs`.
 //! - `room.rs` records writers, and reports the people of the topic's room.
 //! - `removals.rs` withdraws what removed members have delivered, and `refusals.rs` notices our own removal.
 //! - `rotation.rs` asks plugins when to rotate a secret.
@@ -26,6 +26,7 @@ mod introduction;
 mod invite_records;
 mod lifecycle;
 mod members;
+mod names;
 mod pending_introductions;
 mod persistence;
 mod readers;
@@ -38,12 +39,16 @@ mod room;
 mod rotation;
 mod startup;
 mod state;
+mod stream;
+
+use iroh::EndpointId;
+use nostr_gateway_protocol::private::MemberId;
 
 pub use actor::PrivateTopicActor;
 pub use confirmation::Pause;
 pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
-pub use handshake::{HandshakeError, initiate, respond};
+pub use handshake::{initiate, respond};
 pub use invite_records::InviteRecords;
 pub use members::{MemberList, MemberStatus, OpenInvite, saved_members};
 pub use readers::Readers;
@@ -51,3 +56,8 @@ pub use registry::PrivateTopicRegistry;
 pub use restore::{PreviousTopics, after_restore, identity_of, keep_left_topics};
 pub use rotation::run;
 pub use state::{PrivateStatus, PrivateTopic};
+pub use stream::HandshakeError;
+
+pub fn member(endpoint: &EndpointId) -> MemberId {
+    MemberId(*endpoint.as_bytes())
+}

@@ -25,9 +25,8 @@ use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
 use super::{
-    HandshakeError, PrivateTopic,
-    actor::member,
-    handshake::{HANDSHAKE_TIMEOUT, binding, broken, write},
+    HandshakeError, PrivateTopic, member,
+    stream::{HANDSHAKE_TIMEOUT, binding, broken, write},
 };
 use crate::{Membership, TopicError};
 

@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{
 };
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{actor::member, persistence};
+use super::{member, persistence};
 use crate::{TopicError, net::identity};
 
 /// The data that a restore has set aside.

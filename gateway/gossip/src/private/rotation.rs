@@ -14,7 +14,7 @@ use nostr_gateway_protocol::private::{
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio_util::sync::CancellationToken;
 
-use super::{actor, error::PrivateTopicError, state::PrivateTopic};
+use super::{error::PrivateTopicError, state::PrivateTopic};
 use crate::topics::registry::TopicRegistry;
 
 /// Asks about every topic whose admin key this gateway has, until shutdown.
@@ -36,7 +36,7 @@ pub async fn run(
                 continue;
             };
             // A neighbor counts as seen even if it sent nothing.
-            private_topic.mark_seen(swarm.state.neighbors().iter().map(actor::member));
+            private_topic.mark_seen(swarm.state.neighbors().iter().map(super::member));
             // Save the times, so that a restart does not make members look absent and get them excluded.
             match private_topic.save().await {
                 Ok(()) => {}

@@ -1,23 +1,20 @@
 //! Asks one neighbor for the events of the owners and of followed authors. The list is sent once per
 //! connection; later rounds send its changes, and get what is new.
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use nostr_gateway_protocol::{Event, PublicKey};
 use nostr_gateway_sys::{backoff::Backoff, clock::unix_now};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 
 use super::{
     Members,
     requester::{Neighbor, Purpose, failure},
     wanted::Wanted,
-    wire::{ListChange, MAX_ONCE, Query, Status},
+    wire::{ListChange, Query, Status},
 };
 use crate::fetch::wire::WireError;
 
@@ -34,33 +31,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub const MAX_IDS_AT_FIRST: usize = 1_000_000;
 pub const MAX_IDS_PER_ROUND: usize = 10_000;
 const MIN_IDS_PER_PAGE: usize = 20;
-
-/// One pass per run over the authors who are known indirectly, for their events before the history window.
-/// Each batch goes to one neighbor.
-#[derive(Default)]
-pub struct IndirectPass {
-    /// The first bytes of each key, to save memory.
-    asked: HashSet<[u8; 8]>,
-    last_batch_at: Option<Instant>,
-}
-
-fn prefix(key: &PublicKey) -> [u8; 8] {
-    key.0.first_chunk().copied().unwrap_or_default()
-}
-
-impl IndirectPass {
-    /// The next batch, if one is due. It begins anywhere, so that short runs do not all ask for the same keys.
-    fn next_batch(&mut self, indirect: &[PublicKey]) -> Vec<PublicKey> {
-        if indirect.is_empty() || self.last_batch_at.is_some_and(|at| at.elapsed() < ROUND_INTERVAL)
-        {
-            return Vec::new();
-        }
-        self.last_batch_at = Some(Instant::now());
-        let (front, back) = indirect.split_at(rand::random::<u32>() as usize % indirect.len());
-        let keys = back.iter().chain(front).filter(|key| !self.asked.contains(&prefix(key)));
-        keys.take(MAX_ONCE).copied().collect()
-    }
-}
 
 /// What the neighbor has been asked for.
 #[derive(Default)]
@@ -161,7 +131,7 @@ pub(super) async fn round(
             |event: &Event| authors.contains(&event.pubkey) || asked.once.contains(&event.pubkey);
         neighbor.fetch_lacking(&listed, Purpose::Follows, &is_asked).await?;
         if status == Status::Complete {
-            requester.indirect.lock().asked.extend(asked.once.iter().map(prefix));
+            requester.indirect.lock().record_asked(&asked.once);
             asked.once.clear();
         }
         // After a change, the next round sends it and continues the listing.
@@ -171,19 +141,5 @@ pub(super) async fn round(
             return Ok(status == Status::Complete);
         }
         query = Query::Follow(ListChange::default());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn indirect_authors_are_asked_for_once_and_slowly() {
-        let keys = [1, 2, 3].map(|byte| PublicKey([byte; 32]));
-        let mut pass = IndirectPass::default();
-        pass.asked.extend(keys[..2].iter().map(prefix));
-        assert_eq!(pass.next_batch(&keys), [keys[2]]);
-        assert!(pass.next_batch(&keys).is_empty());
     }
 }

@@ -7,6 +7,7 @@
 
 mod context;
 mod follows;
+mod indirect;
 mod lookups;
 mod members;
 mod requester;

@@ -28,9 +28,9 @@ use tokio::{
 
 use super::{
     MAX_RECENT,
-    follows::IndirectPass,
+    indirect::IndirectPass,
     public_topics,
-    updates::receiver::Received,
+    updates::received::Received,
     wanted::Wanted,
     wire::{Query, Status, read_listing},
 };

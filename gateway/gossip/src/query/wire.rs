@@ -2,14 +2,13 @@
 
 use nostr_gateway_pipeline::{
     neighbor_queries::{Listed, MAX_LISTED},
-    updates::Subject,
+    updates::{Events, Subject},
 };
 use nostr_gateway_protocol::{
     EventId, PublicKey, TopicName, context::Want, nip19::Address, references::Reference,
 };
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::updates::wire::{put_subject, read_subject};
 use crate::fetch::wire::{self, MAX_IDS, WireError};
 
 /// The most authors in a neighbor's list, and in one request for old events.
@@ -246,6 +245,35 @@ pub async fn read_listing(
         listed.push(entry);
     }
     Ok((status, listed))
+}
+
+pub fn put_subject(bytes: &mut Vec<u8>, Subject { author, events }: &Subject) {
+    bytes.extend(author.to_be_bytes());
+    match events {
+        Events::Id(id) => {
+            bytes.push(0);
+            bytes.extend(id.to_be_bytes());
+        }
+        Events::Address { kind, identifier } => {
+            bytes.push(1);
+            put_address(bytes, *kind, identifier);
+        }
+        Events::All => bytes.push(2),
+    }
+}
+
+pub async fn read_subject(stream: &mut (impl AsyncRead + Unpin)) -> Result<Subject, WireError> {
+    let author = stream.read_u64().await?;
+    let events = match stream.read_u8().await? {
+        0 => Events::Id(stream.read_u64().await?),
+        1 => {
+            let (kind, identifier) = read_address(stream).await?;
+            Events::Address { kind, identifier }
+        }
+        2 => Events::All,
+        _ => return Err(WireError::Malformed("the subject of an update")),
+    };
+    Ok(Subject { author, events })
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 mod actor;
 mod comparison;
 mod context;
+mod discard_reports;
 mod fetch;
 mod initiator;
 mod keep_alive;

@@ -2,7 +2,7 @@
 //! present, so that they are not requested again and again.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeSet, HashSet},
     time::Duration,
 };
 
@@ -11,7 +11,10 @@ use nostr_gateway_pipeline::Span;
 use nostr_gateway_protocol::{EventId, kinds::TopicPart};
 use tokio::time::Instant;
 
-use super::topic_state::{PEERS, TopicSyncState};
+use super::{
+    discard_reports::{AllDiscards, PeerDiscards},
+    topic_state::{PEERS, TopicSyncState},
+};
 
 /// Ids that a neighbor reported as discarded. Beyond that, its oldest ones are removed.
 const MAX_PEER_DISCARDS: usize = 200_000;
@@ -21,18 +24,6 @@ const MAX_NON_NEIGHBOR_DISCARDS: usize = 5_000;
 const GONE_PEERS: usize = 32;
 /// After this time, ids that a peer reported as discarded are requested again.
 const DISCARDS_TTL: Duration = Duration::from_secs(3_600);
-
-#[derive(Default)]
-pub struct AllDiscards {
-    gone: HashMap<EndpointId, PeerDiscards>,
-    /// The first half of each peer's last state. Its reports hold only while that stays the same.
-    generations: HashMap<EndpointId, [u8; 8]>,
-}
-
-struct PeerDiscards {
-    since: Instant,
-    ids: BTreeSet<(TopicPart, u64, EventId)>,
-}
 
 impl TopicSyncState {
     /// Records ids that a peer reports as discarded. They matter only for reconciliations with this peer.

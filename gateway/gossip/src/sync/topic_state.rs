@@ -17,7 +17,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{fetch::FetchTotals, peer_discards::AllDiscards, session_lock::SessionLocks};
+use super::{discard_reports::AllDiscards, fetch::FetchTotals, session_lock::SessionLocks};
 use crate::{broadcast::rebroadcast::Rebroadcaster, topics::state::TopicState};
 
 /// After this time, two unchanged sides reconcile nevertheless, because the span to compare moves on.

@@ -2,7 +2,10 @@
 
 use nostr_gateway_protocol::{Event, hex};
 
-use super::{FileHash, hash_in, texts};
+use super::{
+    FileHash,
+    links::{hash_in, texts},
+};
 
 const PARAMETER: &str = "secret=";
 

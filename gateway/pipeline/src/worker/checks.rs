@@ -5,42 +5,18 @@ use nostr_gateway_protocol::{
 };
 
 use super::{
-    Forward, Shared, obsolete,
+    Forward, Shared,
+    checked::{Checked, Obstacle},
+    obsolete,
     store_answers::{deleted, read_failure, removed, vanished},
 };
 use crate::{
-    Origin, Outcome, Placement, Presence, Related, Role, StoreError, Target, Viewer,
+    Origin, Outcome, Placement, Presence, Role, StoreError, Target, Viewer,
     answer::Answer,
     budget::Account,
-    placement::{self, Placed, PluginChoice, WayIn},
+    placement::{self, PluginChoice, WayIn},
     refusals::{Cause, Grounds},
 };
-
-/// An event that is ready for the policy.
-pub(super) struct Checked {
-    pub event: VerifiedEvent,
-    pub related: Related,
-    pub placed: Placed,
-    pub presence: Presence,
-    pub conceal_presence: bool,
-    pub obstacle: Option<Obstacle>,
-}
-
-/// Why an event will not be stored. It is still processed when its sender may not learn the reason.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Obstacle {
-    Deleted,
-    Banned,
-}
-
-impl Obstacle {
-    const fn cause(self) -> Cause {
-        match self {
-            Self::Deleted => Cause::Deleted,
-            Self::Banned => Cause::Ban,
-        }
-    }
-}
 
 /// Runs the checks, the cheapest first.
 ///

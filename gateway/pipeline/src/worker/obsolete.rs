@@ -1,25 +1,19 @@
 //! Handles verified events that are deleted or superseded here. A topic that delivers one lacks its successor:
 //! the request that deletes it, or the newer version.
 
-use nostr_gateway_protocol::{Event, TopicName};
+use nostr_gateway_protocol::TopicName;
 
 use super::{
     Shared,
-    checks::Checked,
+    checked::Checked,
     store_answers::{Disclosure, written},
 };
 use crate::{
-    DiscardReason, Origin, Presence, StoreError, Target, WriteOutcome, answer::Answer,
-    placement::WayIn, retry::Discard,
+    DiscardReason, Origin, Presence, StoreError, Target, WriteOutcome,
+    answer::{Answer, Successor},
+    placement::WayIn,
+    retry::Discard,
 };
-
-/// A stored event to submit for the topic that has delivered an obsolete one.
-pub(crate) struct Successor {
-    pub event: Event,
-    pub topic: TopicName,
-    /// Records the obsolete event as discarded. Until then, members offer it again.
-    pub on_settled: Box<dyn FnOnce() + Send + Sync>,
-}
 
 /// The topic that has delivered an event, or the first one that a stream brings it for.
 pub(super) fn topic_of(way: &WayIn) -> Option<&TopicName> {

@@ -303,6 +303,15 @@ impl ChangeDetector {
     }
 }
 
+/// Where the version is kept that the plugin in this folder has replaced.
+pub(super) fn previous_folder(folder: &Path, id: &str) -> PathBuf {
+    folder.with_file_name(format!(".{id}.previous"))
+}
+
+pub(super) fn previous_version(folder: &Path, id: &str) -> Option<String> {
+    Some(Manifest::read(&previous_folder(folder, id).join(manifest::FILE_NAME)).ok()?.version)
+}
+
 #[cfg(test)]
 mod tests {
     use std::thread;

@@ -16,8 +16,9 @@ use tempfile::TempDir;
 
 use super::{
     choices::{self, Record},
+    folders::previous_folder,
     grants::{GrantedError, Grants},
-    installed::{find, previous_folder},
+    installed::find,
     loader::{Loader, PluginFiles},
     manifest::{self, Manifest, ManifestError},
     shipped,
@@ -25,7 +26,8 @@ use super::{
 use crate::{
     host_services::HostServices,
     program::{self, Launch, Packed},
-    test_run::{ScriptedHttp, TestRun},
+    scripted_http::ScriptedHttp,
+    test_run::TestRun,
     wasm::{
         compile_cache::CompileCache,
         custom_section::section,

@@ -9,7 +9,7 @@ use std::{
 use nostr_gateway_sys::files;
 
 use super::{
-    folders::folders,
+    folders::{folders, previous_folder, previous_version},
     grants::Grants,
     install::{InstallError, remove_all},
     loader::{fallback_id, folder_name},
@@ -27,15 +27,6 @@ pub fn find(dir: &Path, id: &str) -> Result<Option<PathBuf>, InstallError> {
     let found = folders(dir, |_, _| {});
     let found = found.map_err(|error| InstallError::Io { path: dir.to_owned(), error })?;
     Ok(found.into_iter().find(|folder| id_in(folder) == id))
-}
-
-/// Where the version is kept that the plugin in this folder has replaced.
-pub(super) fn previous_folder(folder: &Path, id: &str) -> PathBuf {
-    folder.with_file_name(format!(".{id}.previous"))
-}
-
-pub(super) fn previous_version(folder: &Path, id: &str) -> Option<String> {
-    Some(Manifest::read(&previous_folder(folder, id).join(manifest::FILE_NAME)).ok()?.version)
 }
 
 /// The id under which a new version runs beside a plugin.

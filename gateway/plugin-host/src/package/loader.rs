@@ -365,7 +365,7 @@ impl PluginFiles {
         let on_failure = manifest.map_or(OnFailure::Stop, |m| m.on_failure);
         let world = manifest.map_or(World::EventFilter, |m| m.world);
         ChainEntry {
-            previous: super::installed::previous_version(&self.folder, &id),
+            previous: super::folders::previous_version(&self.folder, &id),
             health: PluginHealth::new(&id, world.consequence(on_failure), quarantine_after),
             id,
             version: manifest.map(|m| m.version.clone()).unwrap_or_default(),

@@ -1,16 +1,9 @@
 //! Runs the jobs, timer, downloads and read hook of a tested plugin, with scripted HTTP responses.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, ready},
-};
-use nostr_gateway_pipeline::{
-    ClientQuery,
-    http::{Addresses, HttpClient, HttpError, HttpRequest, HttpResponse, parse_url},
-    review::JobVerdict,
-};
+use futures_util::FutureExt;
+use nostr_gateway_pipeline::{ClientQuery, http::parse_url, review::JobVerdict};
 use nostr_gateway_protocol::Event;
 use parking_lot::Mutex;
 use url::Url;
@@ -19,6 +12,7 @@ use super::{TestAnswer, TestRun};
 use crate::{
     job_queue::{AwaitedJob, RunEnd},
     package::loader::LoadedPlugin,
+    scripted_http::Scripted,
     wasm::{
         call_error::CallError,
         capabilities::{Capability, jobs::JobCall},
@@ -27,22 +21,6 @@ use crate::{
         query::Checked,
     },
 };
-
-pub type Scripted = Result<HttpResponse, HttpError>;
-
-#[derive(Default)]
-pub struct ScriptedHttp(Mutex<HashMap<Url, Scripted>>);
-
-impl HttpClient for ScriptedHttp {
-    fn send<'a>(
-        &'a self,
-        HttpRequest { url, .. }: &'a HttpRequest,
-        _: Addresses,
-    ) -> BoxFuture<'a, Scripted> {
-        let missing = || Err(HttpError::Failed(format!("no response is scripted for {url}")));
-        ready(self.0.lock().get(url).cloned().unwrap_or_else(missing)).boxed()
-    }
-}
 
 impl TestRun {
     fn component_with(&self, capability: &Capability) -> Option<Arc<Plugin>> {
@@ -55,7 +33,7 @@ impl TestRun {
         url: &Url,
         response: &Scripted,
     ) -> Result<TestAnswer, CallError> {
-        self.http.0.lock().insert(url.clone(), response.clone());
+        self.http.set(url.clone(), response.clone());
         let LoadedPlugin::Component(plugin, instance) = &mut self.plugin else {
             return Ok(TestAnswer::NotAsked);
         };

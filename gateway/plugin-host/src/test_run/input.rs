@@ -52,7 +52,7 @@ pub enum TestQuery {
     /// For rotation policies.
     Rotation(RotationQuery),
     /// The response to this URL from now on.
-    Http(url::Url, super::background::Scripted),
+    Http(url::Url, crate::scripted_http::Scripted),
     Timer,
     /// For the read hook.
     Read(ClientQuery),

@@ -4,16 +4,15 @@
 mod background;
 mod input;
 
-use std::sync::Arc;
 use std::{
     fmt,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use nostr_gateway_pipeline::{Context, Direction, RotationQuery};
 use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
 
-pub use background::ScriptedHttp;
 pub use input::{Arrival, LineError, TestCase, TestQuery, parse};
 
 use super::{
@@ -27,7 +26,7 @@ use super::{
         call_error::CallError, convert::LoweredEvent, instance::Instance,
     },
 };
-use crate::chain::slot;
+use crate::{chain::slot, scripted_http::ScriptedHttp};
 
 /// The tested plugin and its instance.
 pub struct TestRun {
@@ -258,11 +257,13 @@ impl TestRun {
 mod tests {
     use std::{fs, path::Path};
 
-    use super::super::{
-        HostServices,
-        package::{install::Package, manifest::World},
+    use super::{
+        super::{
+            HostServices,
+            package::{install::Package, manifest::World},
+        },
+        *,
     };
-    use super::*;
 
     const PLUGINS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../plugins");
 

@@ -5,7 +5,10 @@ use wasmtime::{
     component::{Component, Linker, LinkerInstance, ResourceType, types::ComponentItem},
 };
 
-use super::{bindings, capabilities::Host, wasi};
+use super::{
+    bindings,
+    capabilities::{Host, wasi},
+};
 use crate::package::manifest::Capability;
 
 /// Why a component cannot be linked.

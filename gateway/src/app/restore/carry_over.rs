@@ -16,7 +16,7 @@ use std::{
 use anyhow::Context;
 
 use crate::{
-    app::{GatewayCore, offline::rejoin},
+    app::{GatewayCore, gateway_core::rejoin},
     config::Config,
     files, gossip,
     pipeline::{SavedPrivateTopic, StoreError, TopicStore},

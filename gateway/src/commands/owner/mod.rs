@@ -23,6 +23,10 @@ use crate::{
     relay::Action,
 };
 
+/// What `owner add` and `owner bring` leave open.
+pub const TIMELINE_HINT: &str =
+    "to get the notes of the people you follow from their relays: nostr-gateway timeline on";
+
 pub const ALL: &[Entry] = &[
     entry::<sharing::Sharing>(""),
     entry::<OwnerList>(""),
@@ -156,7 +160,7 @@ impl Command for OwnerAdd {
     }
 
     fn advice(&self, Added { npub, .. }: &Added) -> Option<String> {
-        Some(format!("{} {npub}", super::timeline::HINT))
+        Some(format!("{} {npub}", TIMELINE_HINT))
     }
 }
 

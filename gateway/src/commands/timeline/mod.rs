@@ -35,9 +35,6 @@ pub const ALL: &[Entry] = &[
 /// Notes, follow lists, reposts, reactions, pictures, videos, polls, comments, highlights and articles.
 const KINDS: [u16; 12] = [1, 3, 6, 7, 16, 20, 21, 22, 1_068, 1_111, 9_802, 30_023];
 const MAX_RELAYS: usize = 100;
-/// What `owner add` and `owner bring` leave open.
-pub const HINT: &str =
-    "to get the notes of the people you follow from their relays: nostr-gateway timeline on";
 
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,8 +1,10 @@
 //! Commands that join, leave and show topics.
 
+mod agreement;
 mod differences;
 mod files;
 mod join;
+mod member_list;
 mod members;
 mod moderators;
 mod private;
@@ -18,6 +20,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+pub use agreement::Comparisons;
 pub use join::{TopicCreate, TopicJoin};
 pub use members::{TopicConfirm, TopicMembers, TopicRemove};
 pub use moderators::{TopicModerators, all_moderators};
@@ -26,7 +29,7 @@ pub use private::{
 };
 pub use retire::CanRetire;
 pub use room::TopicRoom;
-pub use sync::{Comparisons, TopicSync};
+pub use sync::TopicSync;
 pub(super) use text::table_of;
 
 use super::{
@@ -141,7 +144,7 @@ pub struct TopicDetails {
     former_peers: Vec<FormerNeighbor>,
     strangers_since: Option<u64>,
     #[serde(default)]
-    agreement: sync::Agreement,
+    agreement: agreement::Agreement,
     #[serde(skip_serializing_if = "Option::is_none")]
     private: Option<PrivateStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -158,7 +161,7 @@ impl Command for TopicShow {
         let (peers, former_peers) = budgets::neighbors(gateway, Some(name)).await?;
         Ok(TopicDetails {
             strangers_since: strangers_since(gateway, &topic)?,
-            agreement: sync::Agreement::of(gateway, name).await?,
+            agreement: agreement::Agreement::of(gateway, name).await?,
             topic,
             url: url(gateway, name)?,
             peers,

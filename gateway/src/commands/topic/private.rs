@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
-    members::Members,
+    member_list::Members,
     moderators, name,
     room::{self, RoomLinks},
     status,

@@ -13,7 +13,6 @@ use super::{NO_TOPIC, Record, insert};
 use crate::{
     event_rows,
     memory::topic_versions::ChangeTracker,
-    query,
     write::{
         name_ids::NameIds,
         queue::{WriteCommand, WriteQueue},
@@ -66,7 +65,7 @@ impl DiscardQueue {
             let topic = topic.transpose()?.unwrap_or(NO_TOPIC);
             // Another copy may have been accepted since.
             if let Some(row) = event_rows::row_of(connection, &record.id)?
-                && query::is_member(connection, topic, record.created_at, row)?
+                && event_rows::is_member(connection, topic, record.created_at, row)?
             {
                 continue;
             }

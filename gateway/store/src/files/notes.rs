@@ -8,7 +8,7 @@ use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension};
 
 use super::{execute, topic};
-use crate::{Store, memory::topic_versions::ChangeTracker, review_queue, write::remove};
+use crate::{Store, event_rows, memory::topic_versions::ChangeTracker, review_queue};
 
 /// The value of `files` in the table `state` when all notes are indexed.
 const COMPLETE: i64 = i64::MAX;
@@ -129,7 +129,7 @@ pub(super) async fn complete_index(store: &Store) -> Result<(), StoreError> {
         let batch = batch.to_vec();
         let added = store.writes.change(move |connection, changed| {
             for (row, topic, origin) in &batch {
-                if let Some(event) = &remove::read_event(connection, *row).optional()? {
+                if let Some(event) = &event_rows::read_event(connection, *row).optional()? {
                     add(connection, changed, &Note { event, topic, origin, is_stored: true })?;
                 }
             }

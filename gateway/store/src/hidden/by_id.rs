@@ -1,24 +1,16 @@
 //! The table `hidden_ids`: the operator's decisions, which outlive the removal of their events, and cover reposts.
 
-use std::time::{Duration, Instant};
-
-use nostr_gateway_pipeline::{LookupBudget, Role};
-use nostr_gateway_protocol::{Event, EventId, Filter};
+use nostr_gateway_protocol::{Event, EventId};
 use rusqlite::Connection;
 
-use crate::{
-    memory::{MemoryIndex, topic_versions::ChangeTracker},
-    query,
-    write::remove,
-};
+use crate::memory::MemoryIndex;
 
 /// Beyond these limits, the oldest decisions last only while their events are stored.
 const MAX_PER_AUTHOR: u32 = 1_000;
 const MAX_TOTAL: u32 = 100_000;
 
-const REPOST_KINDS: [u16; 3] = [6, 16, 4_550];
-const REPOST: &str = "repost of a hidden event";
-const SELECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REPOST_KINDS: [u16; 3] = [6, 16, 4_550];
+pub(super) const REPOST: &str = "repost of a hidden event";
 
 /// Saves the operator's decisions about a stored event.
 pub(super) fn save(connection: &Connection, row: i64, event: &Event) -> rusqlite::Result<()> {
@@ -67,34 +59,4 @@ pub(super) fn restore(
 /// Some clients copy the original's tags before its id.
 fn reposted(event: &Event) -> Option<EventId> {
     REPOST_KINDS.contains(&event.kind).then(|| EventId::parse(event.tag_values("e").last()?))?
-}
-
-/// Applies the saved decisions about an event to its stored reposts.
-pub(super) fn update_reposts(
-    connection: &Connection,
-    changed: &ChangeTracker,
-    memory: &MemoryIndex,
-    id: EventId,
-) -> rusqlite::Result<()> {
-    let filter = Filter {
-        kinds: Some(REPOST_KINDS.to_vec()),
-        tags: vec![(b'e', vec![id.to_string()])],
-        ..Filter::default()
-    };
-    let cost = &mut LookupBudget::new(u64::MAX, Instant::now() + SELECT_TIMEOUT);
-    let rows =
-        query::select(connection, memory, &filter, None, &Role::Operator.into(), usize::MAX, cost);
-    for row in rows
-        .inspect_err(|error| tracing::warn!(%error, "cannot find the reposts of an event"))
-        .unwrap_or_default()
-    {
-        super::end(
-            connection,
-            changed,
-            "event = ?1 AND plugin = '' AND reason = ?2",
-            (row, REPOST),
-        )?;
-        restore(connection, memory, row, &remove::read_event(connection, row)?)?;
-    }
-    Ok(())
 }

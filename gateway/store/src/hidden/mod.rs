@@ -6,6 +6,7 @@
 mod by_id;
 pub(crate) mod operator;
 mod plugins;
+mod reposts;
 
 use std::collections::BTreeSet;
 

@@ -4,7 +4,7 @@ use nostr_gateway_pipeline::{Audience, Placement, Seq, StoreError, hiding::Hide}
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::params;
 
-use crate::{Store, audience, event_rows, write::remove};
+use crate::{Store, audience, event_rows};
 
 /// Selects by topic and plugin, each of which may be null. What is hidden everywhere is also hidden in its topics.
 const MATCHING: &str = "FROM hidden WHERE (?2 IS NULL OR plugin = ?2) \
@@ -40,7 +40,10 @@ impl Store {
         self.query(move |connection| {
             let snapshot = connection.unchecked_transaction()?;
             let Some(row) = event_rows::row_of(&snapshot, &id)? else { return Ok(None) };
-            Ok(Some((remove::read_event(&snapshot, row)?, audience::placement_of(&snapshot, row)?)))
+            Ok(Some((
+                event_rows::read_event(&snapshot, row)?,
+                audience::placement_of(&snapshot, row)?,
+            )))
         })
         .await
     }
@@ -56,8 +59,8 @@ impl Store {
             let Some(row) = event_rows::row_of(connection, &id)? else { return Ok(0) };
             let before = super::decisions(connection, row)?;
             super::add(connection, row, &hide)?;
-            super::by_id::save(connection, row, &remove::read_event(connection, row)?)?;
-            super::by_id::update_reposts(connection, changed, &memory, id)?;
+            super::by_id::save(connection, row, &event_rows::read_event(connection, row)?)?;
+            super::reposts::update_reposts(connection, changed, &memory, id)?;
             Ok(before.iter().all(|(old, _)| super::key(old) != super::key(&hide)).into())
         });
         Ok(added? > 0)
@@ -72,7 +75,7 @@ impl Store {
         let memory = self.memory.clone();
         let removed = self.write_hidden(move |connection, changed| {
             let saved = connection.execute("DELETE FROM hidden_ids WHERE id = ?1", [id.0])? as u64;
-            super::by_id::update_reposts(connection, changed, &memory, id)?;
+            super::reposts::update_reposts(connection, changed, &memory, id)?;
             let Some(row) = event_rows::row_of(connection, &id)? else { return Ok(saved) };
             connection.execute(
                 "INSERT OR IGNORE INTO unhidden \
@@ -113,7 +116,7 @@ impl Store {
             let next = rows.last().filter(|_| has_more).map(|row| row.cast_unsigned());
             let mut events = Vec::with_capacity(rows.len());
             for row in rows {
-                let event = remove::read_event(&snapshot, row)?;
+                let event = event_rows::read_event(&snapshot, row)?;
                 let audience = audience::of_row(&snapshot, row)?;
                 events.push(HiddenEvent {
                     event,

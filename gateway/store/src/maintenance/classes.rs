@@ -15,9 +15,9 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{CHUNK, Maintenance, rule::Rule, selection::Evictor};
 use crate::{
-    accounts, audience,
+    accounts, audience, event_rows,
     memory::{self, topic_versions::ChangeTracker},
-    write::{queue::WriteCommand, remove},
+    write::queue::WriteCommand,
 };
 
 /// An author is known if at least this many directly followed authors follow them.
@@ -59,7 +59,7 @@ fn followed(
     )?;
     let mut rows = select.query(params![author.0, kinds::FOLLOW_LIST])?;
     while let Some(row) = rows.next()? {
-        let list = remove::parse(row.get_ref(0)?.as_str()?)?;
+        let list = event_rows::parse(row.get_ref(0)?.as_str()?)?;
         let audience = audience::decode(row.get(1)?, kinds::FOLLOW_LIST);
         let is_private = audience.is_private() || audience == Audience::Local(LocalReason::Waiting);
         keys.extend(list.tag_values("p").filter_map(PublicKey::parse).map(|key| (key, is_private)));
@@ -274,7 +274,7 @@ impl Maintenance {
             let mut rows = select.query(params![until, CHUNK as u32, Pool::Existing as u8])?;
             while let Some(found) = rows.next()? {
                 let (row, origin, json): (i64, String, String) = found.try_into()?;
-                let (event, origin) = (remove::parse(&json)?, Origin::of_log_name(&origin));
+                let (event, origin) = (event_rows::parse(&json)?, Origin::of_log_name(&origin));
                 let account = Account { pool, topic: origin.topic().cloned(), peer: None, key: 0 };
                 let account = budgets.account_for(&event.pubkey, account);
                 let cost = u32::try_from(budget::cost(&event)).ok();

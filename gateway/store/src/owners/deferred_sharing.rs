@@ -8,7 +8,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, EventId};
 use rusqlite::{Connection, Row};
 
-use crate::{Store, audience, event_rows, write::remove};
+use crate::{Store, audience, event_rows};
 
 /// A stored event with its place.
 pub struct LocatedEvent {
@@ -97,7 +97,7 @@ impl Store {
             let snapshot = connection.unchecked_transaction()?;
             let Some(row) = event_rows::row_of(&snapshot, &id)? else { return Ok(None) };
             Ok(Some(LocatedEvent {
-                event: Arc::new(remove::read_event(&snapshot, row)?),
+                event: Arc::new(event_rows::read_event(&snapshot, row)?),
                 origin: event_rows::origin_of(&snapshot, row)?.into(),
                 placement: audience::placement_of(&snapshot, row)?,
             }))

@@ -7,11 +7,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Store, audience, versions,
-    write::{
-        remove::{parse, read_event},
-        tombstones::Deleted,
-    },
+    Store, audience,
+    event_rows::{parse, read_event},
+    versions,
+    write::tombstones::Deleted,
 };
 
 /// Versions of each list that are always kept. Of older ones, the longest of each day is kept for 90 days.

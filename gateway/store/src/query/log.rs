@@ -6,8 +6,12 @@ use nostr_gateway_pipeline::{Audience, LogEntry, Previous, Reach, Seq, StoreErro
 use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent};
 use rusqlite::{Connection, Row};
 
-use super::lookup::{is_member, place_of, places_of, topic_number};
-use crate::{audience, deletion_targets, event_rows::topics_of, hidden};
+use super::lookup::{place_of, places_of, topic_number};
+use crate::{
+    audience, deletion_targets,
+    event_rows::{is_member, topics_of},
+    hidden,
+};
 
 pub(super) const FIRSTS: &str = "SELECT row, row, topics.name, origins.name, audience, json, writer FROM events \
          JOIN origins USING (origin) LEFT JOIN topics USING (topic) \

@@ -7,8 +7,6 @@ use super::merge::RowPosition;
 
 pub(super) const ID: &str =
     "SELECT created_at, row FROM events WHERE substr(id, 1, 8) = ?1 AND id = ?2";
-pub(super) const MEMBER: &str =
-    "SELECT 1 FROM memberships WHERE topic = ?1 AND created_at = ?2 AND event = ?3";
 
 pub(super) const TOPIC: &str = "SELECT topic FROM topics WHERE name = ?1";
 
@@ -46,13 +44,4 @@ pub(crate) fn topic_number(
     name: &TopicName,
 ) -> rusqlite::Result<Option<i64>> {
     connection.prepare_cached(TOPIC)?.query_row([name.as_str()], |row| row.get(0)).optional()
-}
-
-pub(crate) fn is_member(
-    connection: &Connection,
-    topic: i64,
-    created_at: i64,
-    event: i64,
-) -> rusqlite::Result<bool> {
-    connection.prepare_cached(MEMBER)?.exists([topic, created_at, event])
 }

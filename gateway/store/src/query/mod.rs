@@ -26,7 +26,7 @@ mod tests;
 pub(super) use count::count;
 pub(super) use ids::ids;
 pub(super) use log::{PAGE_BYTES, RELEASED, SHOWN_AGAIN, TEXT, fetch, log_after, log_at, missing};
-pub(super) use lookup::{is_member, topic_number};
+pub(super) use lookup::topic_number;
 pub(super) use scan::scan;
 pub(super) use select::select;
 pub(super) use topic::topic_ids;

@@ -7,14 +7,11 @@ use nostr_gateway_protocol::{EventId, Filter, VerifiedEvent, kinds, room};
 use rusqlite::{CachedStatement, Connection, Row, types::Type};
 
 use super::{
-    conditions::Conditions,
-    lookup::{self, topic_number},
-    merge::RowPosition,
-    plan::DrivingIndex,
+    conditions::Conditions, lookup::topic_number, merge::RowPosition, plan::DrivingIndex,
     second_index::SecondIndexScan,
 };
 use crate::{
-    audience, deletion_targets, hidden,
+    audience, deletion_targets, event_rows, hidden,
     memory::event_cache::{EventCache, EventRow},
     versions,
 };
@@ -85,7 +82,7 @@ impl<'q> RowFilter<'q> {
             tagged: connection.prepare_cached(TAGGED)?,
             ask_topic: true,
             ask_id: false,
-            member: connection.prepare_cached(lookup::MEMBER)?,
+            member: connection.prepare_cached(event_rows::MEMBER)?,
             ask_hidden: !viewer.sees_hidden() && hidden::any(connection)?,
             ask_newer: (viewer.role() == Role::Operator || conditions.filter.ids.is_some())
                 .then_some(false),

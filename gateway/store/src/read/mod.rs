@@ -3,6 +3,7 @@
 pub(super) mod async_query;
 pub(super) mod by_id;
 pub(crate) mod context;
+mod disclosure;
 pub(super) mod fair_queue;
 pub(super) mod long_query_throttle;
 pub(super) mod neighbor_queries;

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
-    Audience, LocalReason, Seq,
+    Audience, Seq,
     neighbor_queries::{Askable, AuthorFeed, Listed, MAX_LISTED, Queried, QueryStore},
     updates::{Header, Subject, Update, UpdateFeed},
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, references::Reference};
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, params};
 use tokio::sync::watch;
 
 use super::{
+    disclosure::{is_disclosable, listed},
     private_names::{self, PrivateNames, Verdicts},
     updates,
 };
-use crate::{Store, audience, discarded, event_rows, query, versions, write::tombstones};
+use crate::{Store, audience, discarded, event_rows, query, versions};
 
 /// Log entries, and rows of the authors' history, that are read for one page.
 const MAX_LOG_ENTRIES: u64 = 10_000;
@@ -209,28 +210,6 @@ fn row_of(connection: &Connection, reference: &Reference) -> rusqlite::Result<Op
     }
 }
 
-/// The event in this row, if it is public and in one of the topics, or a request to delete or to vanish that
-/// a neighbor has served as public.
-pub(super) fn listed(
-    connection: &Connection,
-    row: i64,
-    topics: &[TopicName],
-) -> rusqlite::Result<Option<Listed>> {
-    let found = connection
-        .prepare_cached("SELECT audience, kind, created_at, id FROM events WHERE row = ?1")?
-        .query_row([row], |found| <(i64, u16, i64, [u8; 32])>::try_from(found))
-        .optional()?;
-    let Some((value, kind, created_at, id)) = found else { return Ok(None) };
-    if audience::decode(value, kind) != Audience::Public {
-        let is_found_request =
-            tombstones::is_lasting(kind) && audience::found_in(connection, row)?.is_some();
-        return Ok(is_found_request.then_some(Listed { id: EventId(id), topics: Vec::new() }));
-    }
-    let all = event_rows::topics_of(connection, (created_at, row))?;
-    let topics: Vec<_> = all.into_iter().filter(|topic| topics.contains(topic)).collect();
-    Ok((!topics.is_empty()).then_some(Listed { id: EventId(id), topics }))
-}
-
 /// Lists the events of the feed's authors that were stored, or entered a topic, after its cursor.
 fn list_log(
     connection: &Connection,
@@ -307,9 +286,4 @@ fn is_lacking(
     Ok(!discarded::is_removed(connection, id)?
         || discarded::former_placement(connection, id)?
             .is_none_or(|former| former.audience != Audience::Public))
-}
-
-/// Whether neighbors and web pages may learn that such an event is stored. Others count as lacking.
-pub(super) const fn is_disclosable(audience: Audience) -> bool {
-    matches!(audience, Audience::Public | Audience::Local(LocalReason::Fetched))
 }

@@ -9,7 +9,7 @@ use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey, TopicName};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
-use crate::{Store, audience, event_rows, query, write::remove};
+use crate::{Store, audience, event_rows, query};
 
 /// NIP-01 and NIP-02.
 const PROFILE: u16 = 0;
@@ -67,7 +67,7 @@ impl Lookup for Store {
         self.run_lookup(|connection| {
             let (snapshot, mut found) = (connection.unchecked_transaction()?, Vec::new());
             for row in query::select(&snapshot, &self.memory, filter, topic, &viewer, max, cost)? {
-                let event = remove::read_event(&snapshot, row)?;
+                let event = event_rows::read_event(&snapshot, row)?;
                 cost.spend(event.json().len() as u64 / bytes_per_row)?;
                 let mut placement = audience::placement_of(&snapshot, row)?;
                 placement

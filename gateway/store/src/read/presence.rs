@@ -6,9 +6,9 @@ use rusqlite::Connection;
 
 use crate::{
     discarded,
-    event_rows::row_of,
+    event_rows::{is_member, row_of},
     memory::{MemoryIndex, bloom::prefix},
-    query::{is_member, topic_number},
+    query::topic_number,
     write::tombstones::{self, Tombstone},
 };
 

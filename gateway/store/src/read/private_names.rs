@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{Event, EventId, PublicKey, nip19::Address, referenc
 use parking_lot::Mutex;
 use rusqlite::{Connection, Params};
 
-use super::neighbor_queries::is_disclosable;
+use super::disclosure::is_disclosable;
 use crate::{
     audience, discarded, memory::bloom::prefix, removed_private, review_queue, tag_keys::tag_key,
 };

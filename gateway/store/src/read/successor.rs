@@ -5,13 +5,10 @@ use nostr_gateway_protocol::{Event, TopicName, kinds};
 use rusqlite::{Connection, params};
 
 use crate::{
-    audience, discarded,
+    audience, discarded, event_rows,
     tag_keys::tag_key,
     versions,
-    write::{
-        remove,
-        tombstones::{self, Deleted},
-    },
+    write::tombstones::{self, Deleted},
 };
 
 /// Requests that are examined for an id, for an address, and for an author.
@@ -26,7 +23,7 @@ pub(crate) fn find(
 ) -> rusqlite::Result<Option<Event>> {
     let mut successor = None;
     for row in candidates(connection, obsolete)? {
-        let event = remove::read_event(connection, row)?;
+        let event = event_rows::read_event(connection, row)?;
         let applies = match event.kind {
             kinds::DELETION => {
                 tombstones::named(&event).any(|target| target.deletes(obsolete, &event))

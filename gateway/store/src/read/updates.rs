@@ -10,8 +10,8 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Params};
 
-use super::neighbor_queries::{is_disclosable, listed};
-use crate::{audience, tag_keys::tag_key, write::remove};
+use super::disclosure::{is_disclosable, listed};
+use crate::{audience, event_rows, tag_keys::tag_key};
 
 /// The kinds of requests, and those that have versions.
 const KINDS: [RangeInclusive<i64>; 6] =
@@ -61,7 +61,7 @@ impl Found {
     fn updates(&self, connection: &Connection) -> rusqlite::Result<Vec<Update>> {
         Ok(match self.header.identifier {
             Some(_) => Vec::from_iter(self.header.as_version()),
-            None => Update::all_of(&remove::read_event(connection, self.row)?),
+            None => Update::all_of(&event_rows::read_event(connection, self.row)?),
         })
     }
 

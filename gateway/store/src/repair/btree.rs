@@ -5,7 +5,10 @@
 
 use rusqlite::types::Value;
 
-use super::pages::{Pages, u16_at, u32_at};
+use super::{
+    bytes::{u16_at, u32_at},
+    pages::Pages,
+};
 
 const INDEX_INTERIOR: u8 = 2;
 const TABLE_INTERIOR: u8 = 5;

@@ -5,7 +5,7 @@ use std::{
     fs::File,
 };
 
-use super::pages::{read_at, u32_at};
+use super::bytes::{read_at, u32_at};
 
 /// The last bit is set if the checksums are big-endian.
 const MAGIC: u32 = 0x377f_0682;

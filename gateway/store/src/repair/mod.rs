@@ -8,6 +8,7 @@
 //! are verified. The damaged file is only read, and [`replace`] moves it aside when the new one is on disk.
 
 mod btree;
+mod bytes;
 mod files;
 pub(crate) mod log;
 pub(crate) mod pages;

@@ -3,11 +3,15 @@
 
 use std::{
     fs::File,
-    io::{self, Read, Seek, SeekFrom},
+    io::{self, Read},
     path::Path,
 };
 
-use super::{btree::Node, log::Commits};
+use super::{
+    btree::Node,
+    bytes::{read_at, u16_at},
+    log::Commits,
+};
 use crate::sqlite;
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -23,21 +27,6 @@ pub(crate) struct Pages {
     pub commits: Commits,
     pub size: usize,
     pub count: u32,
-}
-
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
-}
-
-pub(super) fn u16_at(bytes: &[u8], at: usize) -> Option<usize> {
-    Some(usize::from(u16::from_be_bytes(*bytes.get(at..)?.first_chunk()?)))
-}
-
-/// A failing disk counts as damage, like anything else that cannot be read.
-pub(super) fn read_at(mut file: &File, offset: u64, length: usize) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; length];
-    file.seek(SeekFrom::Start(offset)).and_then(|_| file.read_exact(&mut bytes)).ok()?;
-    Some(bytes)
 }
 
 impl Pages {

@@ -5,7 +5,7 @@ use nostr_gateway_protocol::kinds;
 use rusqlite::Connection;
 
 use crate::{
-    connections,
+    connections, event_rows,
     memory::{bloom::BloomFilter, topic_versions::ChangeTracker},
     totals::{self, WHOLE_STORE},
     write::{
@@ -59,7 +59,7 @@ fn remove_deleted(database: &mut Connection) -> rusqlite::Result<()> {
         let mut events = transaction.prepare("SELECT row, json FROM events WHERE kind <> ?1")?;
         let mut rows = events.query([kinds::VANISH])?;
         while let Some(row) = rows.next()? {
-            let event = remove::parse(row.get_ref(1)?.as_str()?)?;
+            let event = event_rows::parse(row.get_ref(1)?.as_str()?)?;
             let why = match tombstones::find(&transaction, &event, &unloaded, &unloaded)? {
                 Some(Tombstone::Deleted) => DiscardReason::Deleted,
                 Some(Tombstone::Vanished) => DiscardReason::Vanished,

@@ -10,7 +10,8 @@ use rusqlite::types::Value;
 
 use super::{
     btree::{Node, Record},
-    pages::{Pages, u32_at},
+    bytes::u32_at,
+    pages::Pages,
 };
 
 /// The root page of the schema.

@@ -8,7 +8,6 @@ use rusqlite::{Connection, Row};
 
 use crate::{
     access::SavedAccess, audience, event_rows, open, removed_private::address_key, review_queue,
-    write::remove,
 };
 
 const PAGE: usize = 1_000;
@@ -63,7 +62,10 @@ impl Aside {
         rows.sort_unstable();
         let mut events = Vec::new();
         for row in rows {
-            events.push((remove::read_event(&self.0, row)?, audience::placement_of(&self.0, row)?));
+            events.push((
+                event_rows::read_event(&self.0, row)?,
+                audience::placement_of(&self.0, row)?,
+            ));
         }
         Ok(events)
     }

@@ -26,7 +26,7 @@ use self::{
     peers::PeerTable, upstream::UpstreamTables,
 };
 use crate::{
-    Store, connections::BUSY_TIMEOUT, damage, memory::topic_versions::ChangeTracker,
+    Store, damage, memory::topic_versions::ChangeTracker, sqlite::BUSY_TIMEOUT,
     write::queue::WriteQueue,
 };
 

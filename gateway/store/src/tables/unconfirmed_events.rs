@@ -94,7 +94,7 @@ fn move_to_review(
     }
     let review = PendingReview {
         is_trusted: false,
-        event: remove::read_event(connection, row)?,
+        event: event_rows::read_event(connection, row)?,
         reason: FROM_REMOVED_MEMBER.to_owned(),
         origin: event_rows::origin_of(connection, row)?,
         placement,

@@ -311,7 +311,7 @@ impl Writer<'_> {
             if self.has_history(event, &older.placement) {
                 list_versions::replace(
                     connection,
-                    &remove::read_event(connection, older.row)?,
+                    &event_rows::read_event(connection, older.row)?,
                     event,
                 )?;
             }

@@ -33,7 +33,7 @@ pub(crate) fn delete(
         match deleted {
             Deleted::Id(id) => {
                 if let Some(row) = event_rows::row_of(connection, &id)? {
-                    let event = remove::read_event(connection, row)?;
+                    let event = event_rows::read_event(connection, row)?;
                     if !deleted.deletes(&event, request) {
                         continue;
                     }
@@ -61,7 +61,7 @@ pub(crate) fn delete(
                 let until = request.created_at;
                 // Oldest first, because the newest version decides for the address in `removed_private`.
                 for row in versions::rows(connection, by, kind, identifier)?.into_iter().rev() {
-                    let event = remove::read_event(connection, row)?;
+                    let event = event_rows::read_event(connection, row)?;
                     request_row = accounts::of_row(connection, row)?.and(request_row);
                     deletion_targets::remember(connection, row, &event, request.created_at)?;
                     if deleted.deletes(&event, request) {

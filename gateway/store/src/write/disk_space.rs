@@ -229,7 +229,7 @@ impl DiskSpace {
             connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))
         };
         let copied = copy().inspect_err(|error| self.on_disk.doubt_after(error));
-        if let Err(error) = connection.busy_timeout(crate::connections::BUSY_TIMEOUT) {
+        if let Err(error) = connection.busy_timeout(crate::sqlite::BUSY_TIMEOUT) {
             tracing::warn!(%error, "cannot reset the lock timeout of the writer");
         }
         copied.is_ok_and(|busy| busy == 0)

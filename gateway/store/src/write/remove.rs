@@ -1,12 +1,14 @@
 //! Removes events that were replaced, deleted, banned or evicted, or whose author vanished.
 
 use nostr_gateway_pipeline::{DiscardReason, Removal, budget::Pool};
-use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
+use nostr_gateway_protocol::{EventId, PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::tombstones;
 use crate::{
-    accounts, discarded, event_rows, files, hidden,
+    accounts, discarded, event_rows,
+    event_rows::{parse, read_event},
+    files, hidden,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
     removed_private, review_queue,
@@ -83,25 +85,6 @@ pub(crate) fn remove_row(
         changed.authors_of_removed.borrow_mut().push(event.pubkey);
     }
     Ok(true)
-}
-
-/// Reads a stored event.
-pub(crate) fn read_event(connection: &Connection, row: i64) -> rusqlite::Result<Event> {
-    let json: Box<str> = connection
-        .prepare_cached("SELECT json FROM events WHERE row = ?1")?
-        .query_row([row], |found| found.get(0))?;
-    parse(&json)
-}
-
-pub(crate) fn parse(json: &str) -> rusqlite::Result<Event> {
-    // It was parsed before it was stored, so an error means that another program changed the file.
-    Event::parse(json).map_err(|error| {
-        rusqlite::Error::FromSqlConversionFailure(
-            0,
-            rusqlite::types::Type::Text,
-            error.to_string().into(),
-        )
-    })
 }
 
 /// Removes the events that an operator selected, also from the queues in which they wait.

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    mem::{Discriminant, discriminant},
+    mem::discriminant,
     sync::atomic::Ordering,
 };
 
@@ -17,7 +17,7 @@ use nostr_gateway_protocol::{
 use super::{
     note::person_of,
     people,
-    session::{BYTES_PER_VALUE, Failure, Session},
+    session::{BYTES_PER_VALUE, Failure, Session, Shape},
 };
 use crate::{
     backfill::{BackfillError, MIN_CAP, Pager, Reply},
@@ -28,9 +28,6 @@ use crate::{
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 /// Pages and checks for the answers of one kind to one note.
 const MAX_PAGES: usize = 200;
-
-/// What a filter for a want looks like: events or answers, by id or by address.
-pub(super) type Shape = (Discriminant<Want>, Discriminant<Reference>);
 
 fn shape(want: &Want) -> Shape {
     (discriminant(want), discriminant(want.reference()))

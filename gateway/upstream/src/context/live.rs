@@ -3,31 +3,23 @@
 //!
 //! New notes have a small subscription of their own, so that the large ones are rarely sent again.
 
-use std::{
-    collections::{BTreeSet, HashSet, VecDeque},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use nostr_gateway_protocol::{
     Filter, PublicKey,
     context::{self, ANSWER_KINDS, PROFILE_KINDS, Want},
     kinds::VANISH,
-    references::Reference,
 };
-use nostr_gateway_sys::clock::unix_now;
 use tokio::time::timeout;
 
-use super::{Note, note::person_of, people::changes_of, session::Session};
-use crate::backfill::LOOK_BACK_S;
+use super::{
+    Note,
+    note::person_of,
+    people::changes_of,
+    session::Session,
+    watched::{MAX_FRESH, MAX_NAMED},
+};
 
-/// Wants of one relay: in all, in the subscription for new notes, and named in filters. A stream that follows
-/// people names fewer, because it has many relays.
-const MAX_WATCHED: usize = 1_000_000;
-const MAX_FRESH: usize = 100;
-const MAX_NAMED: usize = 8_000;
-const MAX_NAMED_IF_FOLLOWING: usize = 500;
-/// The latest authors of context, whose changes are live if the notes are not named.
-const MAX_PEOPLE: usize = 700;
 /// Stored events for each filter. They cover the moment in which a subscription is replaced.
 pub(super) const OVERLAP_EVENTS: u64 = 20;
 /// How long requests wait for the subscriptions of their notes.
@@ -35,73 +27,6 @@ const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Without subscriptions: the shortest time between two passes, and the wants for each further second.
 const MIN_POLL_INTERVAL_S: usize = 15;
 const POLLED_PER_S: usize = 20;
-
-/// The wants of the recent notes.
-#[derive(Default)]
-pub(super) struct Watched {
-    keys: HashSet<u64>,
-    /// Emptied when there are too many.
-    named: Vec<Want>,
-    /// Those that the large subscriptions lack, until there are too many.
-    fresh: Vec<Want>,
-    authors: BTreeSet<PublicKey>,
-    /// Oldest first.
-    people: VecDeque<PublicKey>,
-    /// Each new subscription would bring an old profile again, from each of many relays.
-    people_since: Option<u64>,
-    is_following: bool,
-    /// With `follow`: the authors that the large subscriptions name, whose new notes need no other.
-    subscribed_authors: BTreeSet<PublicKey>,
-    /// Counts the changes that need another subscription.
-    pub version: u64,
-}
-
-impl Watched {
-    pub fn new(is_following: bool) -> Self {
-        let people_since =
-            if is_following { Some(unix_now().saturating_sub(LOOK_BACK_S)) } else { None };
-        Self { is_following, people_since, ..Self::default() }
-    }
-
-    pub fn contains(&self, want: &Want) -> bool {
-        self.keys.contains(&want.key())
-    }
-
-    fn add(&mut self, Note { author, wants, .. }: Note) {
-        let max_named = if self.is_following { MAX_NAMED_IF_FOLLOWING } else { MAX_NAMED };
-        let has_author = self.subscribed_authors.contains(&author);
-        for want in wants {
-            if matches!(want, Want::Event(Reference::Id(_)))
-                || self.keys.len() == MAX_WATCHED
-                || !self.keys.insert(want.key())
-            {
-                continue;
-            }
-            if matches!(want, Want::Answers(_)) && self.authors.len() < MAX_NAMED {
-                self.authors.insert(author);
-            }
-            if let Some(person) = person_of(&want)
-                && self.people.back() != Some(&person)
-            {
-                if self.people.len() == MAX_PEOPLE {
-                    self.people.pop_front();
-                }
-                self.people.push_back(person);
-            }
-            if !(has_author && matches!(want, Want::Answers(_))) {
-                self.version += 1;
-                if self.fresh.len() <= MAX_FRESH {
-                    self.fresh.push(want.clone());
-                }
-            }
-            if self.keys.len() <= max_named {
-                self.named.push(want)
-            } else {
-                self.named = Vec::new()
-            }
-        }
-    }
-}
 
 impl Session<'_> {
     /// Subscribes to the context of those notes that are recent. Returns when that is sent, so that a request

@@ -3,7 +3,7 @@
 //! Each open relay has a second connection for it, so that a refused request never costs the stream its own events.
 //! If the relay allows none, context is polled on that of the stream.
 //! A [`Session`](session::Session) on that connection takes new notes from the [`RelayContext`], and stored ones
-//! from a [`Pass`](pass::Pass). It requests their context (`fetch.rs`), subscribes to that of the last week
+//! from a [`Pass`](pass::Pass). It requests their context (`work.rs`, `fetch.rs`), subscribes to that of the last week
 //! (`live.rs`, `listener.rs`), and submits what the limits allow (`admission.rs`). A named event that the relay
 //! lacks becomes a [`Lead`], which a stream with `follow` looks up elsewhere.
 
@@ -20,6 +20,8 @@ mod people;
 mod session;
 mod stream;
 mod supervisor;
+mod watched;
+mod work;
 
 use std::{
     collections::{BTreeSet, HashSet},

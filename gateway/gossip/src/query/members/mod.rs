@@ -4,6 +4,7 @@
 //! the overlay), and lists the authors that it has not answered yet. Older versions refuse the ALPN.
 
 mod server;
+mod session;
 mod table;
 mod wire;
 
@@ -14,28 +15,19 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use iroh::{EndpointAddr, EndpointId, endpoint::Connection};
-use iroh_gossip::proto::PeerData;
+use iroh::{EndpointAddr, EndpointId};
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::leaky_bucket::LeakyBucket;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 pub use server::MemberServer;
 pub use table::FollowCoverage;
 pub use wire::MEMBERS_ALPN;
 
-use super::{
-    follows::{self, Asked, MAX_IDS_AT_FIRST, MAX_IDS_PER_ROUND},
-    public_topics,
-    requester::{Neighbor, Requester, failure},
-    wanted::Wanted,
-};
-use crate::{
-    fetch::{DialError, wire::WireError},
-    net::stack::StackHandle,
-    swarm::{overlay::ACTIVE_VIEW_CAPACITY, wire::decode_addresses},
-};
+use super::{follows::MAX_IDS_AT_FIRST, public_topics, requester::Requester};
+use crate::net::stack::StackHandle;
+use session::Session;
 use table::{Member, MemberTable};
 
 const MAX_IN_FLIGHT: usize = 4;
@@ -47,25 +39,12 @@ const MAX_SPACING: Duration = Duration::from_secs(40);
 /// For the dial, and again for the first stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(600);
-/// A refused ALPN counts as so many failures, because only an upgrade changes it.
-const OLD_VERSION_WEIGHT: u32 = 10;
 
 pub struct Members {
     pub(super) requester: Arc<Requester>,
     stack: Arc<StackHandle>,
     tables: Mutex<BTreeMap<TopicName, MemberTable>>,
     sessions: Mutex<LeakyBucket>,
-}
-
-struct Session {
-    address: EndpointAddr,
-    /// The member's topics, each with its current pass.
-    passes: BTreeMap<TopicName, u64>,
-    wanted: Wanted,
-    /// The version after which authors are asked for; `None` for a neighbor in all these topics.
-    since: Option<u64>,
-    quota: usize,
-    failure_weight: u32,
 }
 
 impl Members {
@@ -181,89 +160,5 @@ impl Members {
         self.sessions.lock().level += 1.0;
         let wanted = self.requester.wanted.borrow().clone();
         Some(Session { address, passes, wanted, since, quota: MAX_IDS_AT_FIRST, failure_weight: 1 })
-    }
-
-    async fn run_session(&self, mut session: Session) -> EndpointId {
-        let result = timeout(SESSION_TIMEOUT, self.ask(&mut session)).await;
-        let (peer, now) = (session.address.id, Instant::now());
-        let result = result.unwrap_or_else(|elapsed| Err(failure(elapsed)));
-        let shared =
-            result.inspect_err(|error| self.requester.report(peer, error)).unwrap_or_default();
-        self.sessions.lock().level +=
-            (MAX_IDS_AT_FIRST - session.quota) as f64 / MAX_IDS_PER_ROUND as f64;
-        let not_before = Some(now + MAX_SPACING.mul_f64(self.used_quota()));
-        for (topic, pass) in &session.passes {
-            self.change(topic, &peer, |member| {
-                if !shared.contains(topic) {
-                    return member.fail(session.failure_weight, now);
-                }
-                (member.pass, member.failures, member.not_before) = (*pass, 0, not_before);
-                if session.since.is_some_and(|since| since <= member.answered) {
-                    member.answered = member.answered.max(session.wanted.version());
-                }
-            });
-        }
-        peer
-    }
-
-    /// Returns the topics for which the member has answered. The connection closes when it is dropped.
-    async fn ask(&self, session: &mut Session) -> Result<Vec<TopicName>, WireError> {
-        let (endpoint, peer) = (self.stack.endpoint(), session.address.id);
-        if !self.requester.may_ask(&peer) {
-            return Err(failure("the disk is nearly full, or the peer is banned"));
-        }
-        let dial =
-            timeout(CONNECT_TIMEOUT, endpoint.connect(session.address.clone(), MEMBERS_ALPN));
-        let dialed = dial.await.map_err(failure)?.map_err(DialError::from);
-        if matches!(dialed, Err(DialError::GossipOnly)) {
-            session.failure_weight = OLD_VERSION_WEIGHT;
-        }
-        let connection = dialed.map_err(failure)?;
-        let topics = Vec::from_iter(session.passes.keys().cloned());
-        let shared =
-            timeout(CONNECT_TIMEOUT, self.open(&connection, topics)).await.map_err(failure)??;
-        if let Some(since) = session.since.filter(|_| !shared.is_empty()) {
-            let mut member = Neighbor::new(self.requester.clone(), peer, connection);
-            member.member_of = Some(shared.clone());
-            let Session { wanted, quota, .. } = session;
-            if !follows::round(&member, wanted, since, None, &mut Asked::default(), quota).await? {
-                return Err(failure("the listing is too long"));
-            }
-        }
-        Ok(shared)
-    }
-
-    /// Asks for the member's neighbors, and records them. Returns those of the topics that it has joined.
-    async fn open(
-        &self,
-        connection: &Connection,
-        topics: Vec<TopicName>,
-    ) -> Result<Vec<TopicName>, WireError> {
-        let (mut send, mut receive) = connection.open_bi().await.map_err(failure)?;
-        wire::write(&mut send, &topics).await?;
-        let lists: Vec<wire::Neighbors> = wire::read(&mut receive).await?;
-        let (peer, mut shared) = (connection.remote_id(), Vec::new());
-        for (topic, list) in topics.into_iter().zip(lists) {
-            self.change(&topic, &peer, |member| member.has_left = list.is_none());
-            let Some(list) = list else { continue };
-            for (id, addresses) in list.into_iter().take(ACTIVE_VIEW_CAPACITY) {
-                self.add_named(&topic, &peer, &id, &PeerData::new(addresses));
-            }
-            shared.push(topic);
-        }
-        Ok(shared)
-    }
-
-    fn add_named(
-        &self,
-        topic: &TopicName,
-        by: &EndpointId,
-        id: &[u8; 32],
-        addresses: &PeerData,
-    ) -> Option<()> {
-        let id = EndpointId::from_bytes(id).ok().filter(|id| *id != self.stack.endpoint().id())?;
-        let address = wire::filter(&self.stack, by, decode_addresses(id, addresses)?);
-        self.tables.lock().get_mut(topic)?.add(id, Instant::now())?.address = Some(address);
-        Some(())
     }
 }

@@ -4,6 +4,7 @@
 //! Each neighbor streams short [`Update`](nostr_gateway_pipeline::updates::Update)s for its public events: first
 //! for the stored ones, then for new ones. A gateway asks for the signed event only if it has such a copy.
 
+pub(super) mod received;
 pub(super) mod receiver;
 pub(super) mod sender;
 pub(super) mod wire;

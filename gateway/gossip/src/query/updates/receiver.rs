@@ -1,19 +1,8 @@
 //! Receives a neighbor's updates, and fetches the events that make a stored copy obsolete.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    convert::Infallible,
-    hash::{BuildHasher, RandomState},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
-use iroh::EndpointId;
-use nostr_gateway_pipeline::{
-    Seq,
-    neighbor_queries::MAX_LISTED,
-    updates::{Header, Rank, Update},
-};
+use nostr_gateway_pipeline::{neighbor_queries::MAX_LISTED, updates::Update};
 use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::{backoff::Backoff, clock::unix_now};
 use parking_lot::Mutex;
@@ -23,7 +12,8 @@ use tokio::{
 };
 
 use super::{
-    LOG_INTERVAL, MAX_PEERS,
+    LOG_INTERVAL,
+    received::Pass,
     wire::{encode_page, read_page},
 };
 use crate::{
@@ -40,62 +30,12 @@ const PASS_S: u64 = 86_400;
 /// What it may send in that time, and the least that a page counts.
 const MAX_BYTES_PER_PASS: usize = 16_000_000;
 const MIN_PAGE_BYTES: usize = 100;
-/// Updates of all neighbors that are kept for copies that arrive later. Beyond that, the next pass finds those.
-const MAX_REMEMBERED: usize = 100_000;
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
 /// Time between two checks of the budget, and before a busy neighbor is asked again.
 const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 /// Updates whose events were not stored are tried again after this time, and when a refusal ends.
 const UNRESOLVED_INTERVAL: Duration = Duration::from_secs(600);
-
-/// What neighbors have sent. It outlives their connections.
-#[derive(Default)]
-pub struct Received {
-    passes: HashMap<EndpointId, Arc<Mutex<Pass>>>,
-    /// By the hash of their subject, to save memory.
-    ranks: HashMap<u64, Rank>,
-    hasher: RandomState,
-}
-
-#[derive(Default)]
-struct Pass {
-    /// Unix seconds, because monotonic time stops during sleep.
-    started_at: u64,
-    bytes: usize,
-    /// Our own event log is checked up to here.
-    cursor: Seq,
-    unresolved: BTreeSet<Update>,
-}
-
-impl Received {
-    fn pass(&mut self, peer: EndpointId) -> Arc<Mutex<Pass>> {
-        if self.passes.len() >= MAX_PEERS {
-            self.passes.retain(|_, pass| Arc::strong_count(pass) > 1);
-        }
-        self.passes.entry(peer).or_default().clone()
-    }
-
-    fn remember(&mut self, updates: &[Update]) {
-        if self.ranks.len() + updates.len() > MAX_REMEMBERED {
-            self.ranks.clear();
-        }
-        for Update { subject, rank } in updates {
-            let highest = self.ranks.entry(self.hasher.hash_one(subject)).or_default();
-            *highest = *rank.max(highest);
-        }
-    }
-
-    fn matching(&self, copies: &[Header]) -> Vec<Update> {
-        let all =
-            copies.iter().flat_map(|copy| copy.subjects().map(move |subject| (copy, subject)));
-        let find = |(copy, subject): (&Header, _)| {
-            let rank = *self.ranks.get(&self.hasher.hash_one(&subject))?;
-            (copy.rank() < rank).then_some(Update { subject, rank })
-        };
-        all.filter_map(find).collect()
-    }
-}
 
 pub(in crate::query) async fn run(neighbor: &Neighbor) {
     let requester = &neighbor.requester;

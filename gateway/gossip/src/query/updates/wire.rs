@@ -1,44 +1,12 @@
-//! Wire format of updates and their subjects.
+//! Wire format of a page of updates.
 
-use nostr_gateway_pipeline::{
-    neighbor_queries::MAX_LISTED,
-    updates::{Events, Subject, Update},
-};
+use nostr_gateway_pipeline::{neighbor_queries::MAX_LISTED, updates::Update};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::{
     fetch::wire::WireError,
-    query::wire::{put_address, put_count, read_address, read_count},
+    query::wire::{put_count, put_subject, read_count, read_subject},
 };
-
-pub fn put_subject(bytes: &mut Vec<u8>, Subject { author, events }: &Subject) {
-    bytes.extend(author.to_be_bytes());
-    match events {
-        Events::Id(id) => {
-            bytes.push(0);
-            bytes.extend(id.to_be_bytes());
-        }
-        Events::Address { kind, identifier } => {
-            bytes.push(1);
-            put_address(bytes, *kind, identifier);
-        }
-        Events::All => bytes.push(2),
-    }
-}
-
-pub async fn read_subject(stream: &mut (impl AsyncRead + Unpin)) -> Result<Subject, WireError> {
-    let author = stream.read_u64().await?;
-    let events = match stream.read_u8().await? {
-        0 => Events::Id(stream.read_u64().await?),
-        1 => {
-            let (kind, identifier) = read_address(stream).await?;
-            Events::Address { kind, identifier }
-        }
-        2 => Events::All,
-        _ => return Err(WireError::Malformed("the subject of an update")),
-    };
-    Ok(Subject { author, events })
-}
 
 /// Encodes at most [`MAX_LISTED`] updates.
 pub fn encode_page(updates: &[Update]) -> Vec<u8> {
@@ -63,6 +31,8 @@ pub async fn read_page(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<Upda
 
 #[cfg(test)]
 mod tests {
+    use nostr_gateway_pipeline::updates::{Events, Subject};
+
     use super::*;
 
     #[tokio::test]

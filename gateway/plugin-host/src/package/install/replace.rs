@@ -11,8 +11,8 @@ use super::{Content, InstallError, Package, read_component, read_manifest};
 use crate::{
     package::{
         choices::{self, Record},
-        folders::{DATA, restarts_program},
-        installed::{previous_folder, shadow_id},
+        folders::{DATA, previous_folder, restarts_program},
+        installed::shadow_id,
         manifest::{self, Manifest},
     },
     program::Packed,

@@ -8,11 +8,8 @@ use parking_lot::Mutex;
 use url::Url;
 use wasmtime::component::HasSelf;
 
-use super::{Capability, Host, Shared};
-use crate::wasm::{
-    bindings::nostr_gateway::plugin::http::{self, Error, Request, Response},
-    wasi,
-};
+use super::{Capability, Host, Shared, wasi};
+use crate::wasm::bindings::nostr_gateway::plugin::http::{self, Error, Request, Response};
 
 impl Capability {
     pub const HTTP: Self = Self {

@@ -13,17 +13,19 @@ mod kv;
 mod log;
 mod lookup;
 pub mod public_lookup;
+pub mod wasi;
 
-use std::path::{Path, PathBuf};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
 use arc_swap::ArcSwap;
-use nostr_gateway_pipeline::{Budgets, Lookup, Owners, PrivateTopics, StoreError};
-use nostr_gateway_pipeline::{PUBLIC_DATA, http::HttpClient};
+use nostr_gateway_pipeline::{
+    Budgets, Lookup, Owners, PUBLIC_DATA, PrivateTopics, StoreError, http::HttpClient,
+};
 use nostr_gateway_protocol::PublicKey;
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -35,11 +37,13 @@ pub use log::PluginLog;
 pub use lookup::{LookupQuota, Lookups};
 
 use super::{call_error::CallError, deadline::Deadline, memory::InstanceMemory};
-use crate::{HostServices, kv::KvTable, package::manifest::Manifest};
 use crate::{
+    HostServices,
     job_queue::{AwaitedJob, JobQueue},
-    wasm::wasi::Wasi,
+    kv::KvTable,
+    package::manifest::Manifest,
 };
+use wasi::Wasi;
 
 type Link = fn(&mut LinkerInstance<'_, Host>) -> wasmtime::Result<()>;
 
@@ -118,7 +122,7 @@ pub struct Shared {
     pub data_folder: Option<PathBuf>,
     pub jobs: Option<Arc<JobQueue>>,
     pub downloads: Option<Arc<ArcSwap<downloads::Files>>>,
-    http: Arc<dyn HttpClient>,
+    pub http: Arc<dyn HttpClient>,
     http_rates: Arc<http::DomainRates>,
     pub log: Arc<PluginLog>,
     /// The values of `[config]` as JSON.

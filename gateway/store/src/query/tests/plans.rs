@@ -37,7 +37,7 @@ const STATEMENTS: &[(&str, &str)] = &[
     ("kinds of an author, one by one", plan::NEXT_KIND),
     ("place of an id", lookup::ID),
     ("number of a topic", lookup::TOPIC),
-    ("whether an event is in a topic", lookup::MEMBER),
+    ("whether an event is in a topic", crate::event_rows::MEMBER),
     ("whether an event has a tag value", row_filter::TAGGED),
     ("an event without its text", row_filter::WITHOUT_TEXT),
     ("an event", row_filter::WITH_TEXT),

@@ -20,10 +20,8 @@ use wasmtime_wasi::{
     runtime::in_tokio,
 };
 
-use super::{
-    bindings::nostr_gateway::plugin::log::Level,
-    capabilities::{Host, PluginLog, Shared},
-};
+use super::{Host, PluginLog, Shared};
+use crate::wasm::bindings::nostr_gateway::plugin::log::Level;
 
 /// The packages that [`link`] provides. Sockets are denied.
 pub const PACKAGES: [&str; 6] =

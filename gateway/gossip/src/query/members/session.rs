@@ -1,0 +1,120 @@
+//! Runs one session: connects to a member, learns its neighbors, and fetches the events of followed authors.
+
+use std::collections::BTreeMap;
+
+use futures_util::StreamExt;
+use iroh::{EndpointAddr, EndpointId, endpoint::Connection};
+use iroh_gossip::proto::PeerData;
+use nostr_gateway_protocol::TopicName;
+use tokio::time::{Instant, timeout};
+
+use super::{CONNECT_TIMEOUT, MAX_SPACING, MEMBERS_ALPN, Members, SESSION_TIMEOUT, wire};
+use crate::{
+    fetch::{DialError, wire::WireError},
+    query::{
+        follows::{self, Asked, MAX_IDS_AT_FIRST, MAX_IDS_PER_ROUND},
+        requester::{Neighbor, failure},
+        wanted::Wanted,
+    },
+    swarm::{overlay::ACTIVE_VIEW_CAPACITY, wire::decode_addresses},
+};
+
+/// A refused ALPN counts as so many failures, because only an upgrade changes it.
+const OLD_VERSION_WEIGHT: u32 = 10;
+
+pub(super) struct Session {
+    pub address: EndpointAddr,
+    /// The member's topics, each with its current pass.
+    pub passes: BTreeMap<TopicName, u64>,
+    pub wanted: Wanted,
+    /// The version after which authors are asked for; `None` for a neighbor in all these topics.
+    pub since: Option<u64>,
+    pub quota: usize,
+    pub failure_weight: u32,
+}
+
+impl Members {
+    pub(super) async fn run_session(&self, mut session: Session) -> EndpointId {
+        let result = timeout(SESSION_TIMEOUT, self.ask(&mut session)).await;
+        let (peer, now) = (session.address.id, Instant::now());
+        let result = result.unwrap_or_else(|elapsed| Err(failure(elapsed)));
+        let shared =
+            result.inspect_err(|error| self.requester.report(peer, error)).unwrap_or_default();
+        self.sessions.lock().level +=
+            (MAX_IDS_AT_FIRST - session.quota) as f64 / MAX_IDS_PER_ROUND as f64;
+        let not_before = Some(now + MAX_SPACING.mul_f64(self.used_quota()));
+        for (topic, pass) in &session.passes {
+            self.change(topic, &peer, |member| {
+                if !shared.contains(topic) {
+                    return member.fail(session.failure_weight, now);
+                }
+                (member.pass, member.failures, member.not_before) = (*pass, 0, not_before);
+                if session.since.is_some_and(|since| since <= member.answered) {
+                    member.answered = member.answered.max(session.wanted.version());
+                }
+            });
+        }
+        peer
+    }
+
+    /// Returns the topics for which the member has answered. The connection closes when it is dropped.
+    async fn ask(&self, session: &mut Session) -> Result<Vec<TopicName>, WireError> {
+        let (endpoint, peer) = (self.stack.endpoint(), session.address.id);
+        if !self.requester.may_ask(&peer) {
+            return Err(failure("the disk is nearly full, or the peer is banned"));
+        }
+        let dial =
+            timeout(CONNECT_TIMEOUT, endpoint.connect(session.address.clone(), MEMBERS_ALPN));
+        let dialed = dial.await.map_err(failure)?.map_err(DialError::from);
+        if matches!(dialed, Err(DialError::GossipOnly)) {
+            session.failure_weight = OLD_VERSION_WEIGHT;
+        }
+        let connection = dialed.map_err(failure)?;
+        let topics = Vec::from_iter(session.passes.keys().cloned());
+        let shared =
+            timeout(CONNECT_TIMEOUT, self.open(&connection, topics)).await.map_err(failure)??;
+        if let Some(since) = session.since.filter(|_| !shared.is_empty()) {
+            let mut member = Neighbor::new(self.requester.clone(), peer, connection);
+            member.member_of = Some(shared.clone());
+            let Session { wanted, quota, .. } = session;
+            if !follows::round(&member, wanted, since, None, &mut Asked::default(), quota).await? {
+                return Err(failure("the listing is too long"));
+            }
+        }
+        Ok(shared)
+    }
+
+    /// Asks for the member's neighbors, and records them. Returns those of the topics that it has joined.
+    async fn open(
+        &self,
+        connection: &Connection,
+        topics: Vec<TopicName>,
+    ) -> Result<Vec<TopicName>, WireError> {
+        let (mut send, mut receive) = connection.open_bi().await.map_err(failure)?;
+        wire::write(&mut send, &topics).await?;
+        let lists: Vec<wire::Neighbors> = wire::read(&mut receive).await?;
+        let (peer, mut shared) = (connection.remote_id(), Vec::new());
+        for (topic, list) in topics.into_iter().zip(lists) {
+            self.change(&topic, &peer, |member| member.has_left = list.is_none());
+            let Some(list) = list else { continue };
+            for (id, addresses) in list.into_iter().take(ACTIVE_VIEW_CAPACITY) {
+                self.add_named(&topic, &peer, &id, &PeerData::new(addresses));
+            }
+            shared.push(topic);
+        }
+        Ok(shared)
+    }
+
+    fn add_named(
+        &self,
+        topic: &TopicName,
+        by: &EndpointId,
+        id: &[u8; 32],
+        addresses: &PeerData,
+    ) -> Option<()> {
+        let id = EndpointId::from_bytes(id).ok().filter(|id| *id != self.stack.endpoint().id())?;
+        let address = wire::filter(&self.stack, by, decode_addresses(id, addresses)?);
+        self.tables.lock().get_mut(topic)?.add(id, Instant::now())?.address = Some(address);
+        Some(())
+    }
+}

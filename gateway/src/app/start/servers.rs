@@ -1,0 +1,145 @@
+//! Starts the parts that clients and the operator connect to: the relay, the page and the admin listener.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use nostr_gateway_files::Files;
+use tokio::net::TcpListener;
+
+use super::Startup;
+use crate::{
+    admin::Admin,
+    app::GatewayCore,
+    commands::Gateway,
+    gossip::Gossip,
+    owners::OwnerService,
+    page::{Page, RateHistory, Sessions},
+    pipeline::{SiteRequests, VisitHandler},
+    problems::Problems,
+    protocol::limits::Limits,
+    relay::{self, Access, Homepage, Management, RateLimits, Relay},
+    subscriptions::Subscriptions,
+    upstream::Streams,
+};
+
+/// The started parts that only the relay's server still needs.
+pub(super) struct RelayServices {
+    pub owners: Arc<OwnerService>,
+    pub subscriptions: Arc<Subscriptions>,
+    pub page: Option<Box<dyn Homepage>>,
+    pub site_requests: SiteRequests,
+    pub files: Arc<Files>,
+    pub problems: Arc<Problems>,
+}
+
+impl Startup<'_> {
+    pub(super) fn start_page(
+        &self,
+        gateway: Arc<Gateway>,
+        sessions: Arc<Sessions>,
+    ) -> Box<dyn Homepage> {
+        let Self { config, metrics, background, .. } = self;
+        let rates = RateHistory::new(metrics.clone(), gateway.refusals.clone());
+        background.spawn("rates", rates.clone().run(background.token().clone()));
+        let pictures = config.relay.page_pictures;
+        Box::new(Page { gateway, sessions, rates, pictures })
+    }
+
+    /// Serves the control socket, and the admin listener if its port is bound.
+    pub(super) fn start_admin(
+        &self,
+        admin_socket: Option<TcpListener>,
+        gateway: Arc<Gateway>,
+        problems: Arc<Problems>,
+        gossip: &Arc<Gossip>,
+        streams: &Arc<Streams>,
+    ) {
+        let Self { config, metrics, background, .. } = self;
+        let GatewayCore { store, plugins, .. } = &self.local;
+        let admin = Arc::new(Admin {
+            hosts: config.admin.hosts.clone(),
+            metrics: metrics.clone(),
+            measure: Box::new({
+                let (gossip, plugins, streams) = (gossip.clone(), plugins.clone(), streams.clone());
+                let (store, dropped) = (store.clone(), metrics.log_lines_dropped.clone());
+                move || {
+                    dropped.inner().store(crate::log_queue::dropped(), Ordering::Relaxed);
+                    store.measure();
+                    gossip.measure();
+                    plugins.measure();
+                    streams.measure();
+                }
+            }),
+            gateway,
+            problems,
+        });
+        match crate::admin::socket::ControlSocket::bind(self.data_dir) {
+            Ok(socket) => {
+                background.spawn("control", admin.clone().run_control(socket, background.clone()));
+            }
+            Err(error) => tracing::error!(
+                "cannot create the control socket: {error}; commands like `nostr-gateway status` \
+                 will not work"
+            ),
+        }
+        if let Some(socket) = admin_socket {
+            background.spawn("admin", admin.run(socket, background.clone()));
+        }
+    }
+
+    pub(super) fn relay(&self, gossip: &Arc<Gossip>, services: RelayServices) -> Relay {
+        let RelayServices { owners, subscriptions, page, site_requests, files, problems } =
+            services;
+        let config = self.config;
+        let GatewayCore { store, moderation, ingest, joined, private, .. } = self.local.clone();
+        let rooms = Arc::new(relay::Rooms::new(
+            gossip.room_keys(),
+            private.clone(),
+            store.owners().clone(),
+            moderation.clone(),
+            subscriptions.clone(),
+        ));
+        self.background.spawn("rooms", rooms.clone().run(self.background.token().clone()));
+        Relay {
+            rooms,
+            root: owners,
+            files: Box::new(move |request, client| {
+                let files = files.clone();
+                Box::pin(async move { files.answer(request, client).await })
+            }),
+            query_policy: self.local.plugins.clone(),
+            lookup: gossip.lookup(),
+            owners: store.owners().clone(),
+            access: Access::new(&config.access, moderation.clone()),
+            rates: RateLimits::new(config.rates.clone()),
+            connections: self.connections.clone(),
+            management: Management::new(self.moderator.clone()),
+            page,
+            moderation,
+            search: config.storage.search,
+            syncs: relay::ReconciliationLimits::new(config.relay.max_negentropy_events),
+            silent_proxy: AtomicBool::default(),
+            tunnel_warning: self.tunnel_warning.clone(),
+            tls_warning: Default::default(),
+            old_http_warning: Default::default(),
+            config: config.relay.clone(),
+            limits: Limits::from(&config.limits),
+            ingest,
+            reader: store,
+            subscriptions,
+            topics: joined,
+            visit_handler: (config.topics.join_on_visit > 0)
+                .then(|| gossip.membership().clone() as Arc<dyn VisitHandler>),
+            private,
+            site_requests,
+            own_urls: self.own_urls.clone(),
+            metrics: self.metrics.clone(),
+            health: Box::new(move |check| {
+                let problems = problems.clone();
+                Box::pin(async move { problems.public_health(check).await })
+            }),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Hides and shows the stored reposts of an event, when the operator hides or shows that event.
+
+use std::time::{Duration, Instant};
+
+use nostr_gateway_pipeline::{LookupBudget, Role};
+use nostr_gateway_protocol::{EventId, Filter};
+use rusqlite::Connection;
+
+use super::by_id::{REPOST, REPOST_KINDS, restore};
+use crate::{
+    event_rows,
+    memory::{MemoryIndex, topic_versions::ChangeTracker},
+    query,
+};
+
+const SELECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Applies the saved decisions about an event to its stored reposts.
+pub(super) fn update_reposts(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    memory: &MemoryIndex,
+    id: EventId,
+) -> rusqlite::Result<()> {
+    let filter = Filter {
+        kinds: Some(REPOST_KINDS.to_vec()),
+        tags: vec![(b'e', vec![id.to_string()])],
+        ..Filter::default()
+    };
+    let cost = &mut LookupBudget::new(u64::MAX, Instant::now() + SELECT_TIMEOUT);
+    let rows =
+        query::select(connection, memory, &filter, None, &Role::Operator.into(), usize::MAX, cost);
+    for row in rows
+        .inspect_err(|error| tracing::warn!(%error, "cannot find the reposts of an event"))
+        .unwrap_or_default()
+    {
+        super::end(
+            connection,
+            changed,
+            "event = ?1 AND plugin = '' AND reason = ?2",
+            (row, REPOST),
+        )?;
+        restore(connection, memory, row, &event_rows::read_event(connection, row)?)?;
+    }
+    Ok(())
+}

@@ -55,9 +55,9 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use iroh::{EndpointId, Watcher as _};
 use nostr_gateway_pipeline::{
-    EventReader, PeerId, PeerStore, RotationPolicy, SecretStore, TopicStore, VisitPolicy,
+    PeerId,
     metrics::{Metrics, PhaseLabels},
-    neighbor_queries::{QueryStore, SharedLookup},
+    neighbor_queries::SharedLookup,
 };
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::tasks::Tasks;

@@ -3,15 +3,13 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use ed25519_dalek::SigningKey;
-use iroh::{SecretKey, Watcher as _, address_lookup::memory::MemoryLookup};
+use iroh::{SecretKey, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
     EventReader, Ingest, JoinedTopics, PeerStore, PrivateTopics, RotationPolicy, SecretStore,
     TopicStore, VisitPolicy, metrics::Metrics, neighbor_queries::QueryStore,
 };
 use nostr_gateway_protocol::{TopicName, limits::Limits, private::MemberId};
 use nostr_gateway_sys::tasks::Tasks;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::{

@@ -100,7 +100,7 @@ pub use ingest::{Candidate, Ingest, StartIngest};
 pub use joined_topics::{
     JoinSource, JoinedTopics, SavedPrivateTopic, SavedTopic, TopicStore, Visit, VisitHandler,
 };
-pub use kv::{KvChange, KvPair, KvStore, PUBLIC_DATA};
+pub use kv::{KvChange, KvPair, KvStore, Namespace};
 pub use log_tail::{LogPage, LogTail};
 pub use lookup::{AuthorStats, Lookup, LookupBudget, LookupError};
 pub use moderation::{Moderation, ModerationStore};

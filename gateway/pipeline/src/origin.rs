@@ -38,6 +38,10 @@ impl fmt::Debug for PeerId {
 const SWARM: &str = "topic/";
 const UPSTREAM: &str = "upstream/";
 
+/// The log names of clients and of imports.
+const CLIENT: &str = "client";
+const IMPORT: &str = "import";
+
 /// The stream as which plugins see the messages of an inbox. No `[[upstream]]` can have this name.
 pub const INBOX: &str = "@inbox";
 
@@ -119,7 +123,7 @@ impl Origin {
         matches!(self, Self::Import) || self.viewer().is_some_and(Viewer::is_local_user)
     }
 
-    /// Whether it stands for an unknown client, as [`Self::of_log_name`] returns one.
+    /// Whether it is the result of [`Self::unknown_client`].
     pub fn is_from_log(&self) -> bool {
         matches!(self, Self::Client { connection: 0, address, .. } if *address == Ipv6Addr::UNSPECIFIED)
     }
@@ -152,7 +156,8 @@ impl Origin {
     /// The name of the origin in the event log; see [`super::LogEntry::origin`].
     pub fn log_name(&self) -> String {
         match self {
-            Self::Client { .. } | Self::Import => self.kind().to_owned(),
+            Self::Client { .. } => CLIENT.to_owned(),
+            Self::Import => IMPORT.to_owned(),
             Self::Gossip { topic, .. } | Self::Fetch { topic, .. } | Self::Sync { topic, .. } => {
                 swarm_name(topic)
             }
@@ -162,21 +167,60 @@ impl Origin {
 
     /// Parses a log name. The log does not record which client or peer it was.
     pub fn of_log_name(name: &str) -> Self {
-        let topic = name.strip_prefix(SWARM).and_then(|topic| TopicName::new(topic).ok());
-        if let Some(topic) = topic {
-            return Self::Gossip { topic, peer: PeerId([0; 32]) };
-        }
-        match name.strip_prefix(UPSTREAM) {
-            Some(relay) => {
-                let (stream, url) = relay.split_once('/').unwrap_or((relay, ""));
-                Self::Upstream { stream: stream.into(), url: url.into() }
-            }
-            None if name == Self::Import.kind() => Self::Import,
-            None => Self::Client {
-                connection: 0,
-                address: Ipv6Addr::UNSPECIFIED.into(),
-                viewer: Arc::default(),
+        match LoggedOrigin::parse(name) {
+            LoggedOrigin::Swarm { topic } => match TopicName::new(topic) {
+                Ok(topic) => Self::Gossip { topic, peer: PeerId([0; 32]) },
+                Err(_) => Self::unknown_client(),
             },
+            LoggedOrigin::Relay { stream, url } => {
+                Self::Upstream { stream: stream.into(), url: url.unwrap_or_default().into() }
+            }
+            LoggedOrigin::Import => Self::Import,
+            LoggedOrigin::Client | LoggedOrigin::Unknown => Self::unknown_client(),
+        }
+    }
+
+    /// A client without a connection and without rights, for submitting a stored event again.
+    pub fn unknown_client() -> Self {
+        Self::Client {
+            connection: 0,
+            address: Ipv6Addr::UNSPECIFIED.into(),
+            viewer: Arc::default(),
+        }
+    }
+}
+
+/// What a log name tells about an origin. Code decides by this type, and never by the name's text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LoggedOrigin<'n> {
+    Client,
+    Import,
+    Swarm {
+        topic: &'n str,
+    },
+    /// Older entries have no URL.
+    Relay {
+        stream: &'n str,
+        url: Option<&'n str>,
+    },
+    Unknown,
+}
+
+impl<'n> LoggedOrigin<'n> {
+    fn parse(name: &'n str) -> Self {
+        if let Some(topic) = name.strip_prefix(SWARM) {
+            return Self::Swarm { topic };
+        }
+        if let Some(relay) = name.strip_prefix(UPSTREAM) {
+            return match relay.split_once('/') {
+                Some((stream, url)) => Self::Relay { stream, url: Some(url) },
+                None => Self::Relay { stream: relay, url: None },
+            };
+        }
+        match name {
+            CLIENT => Self::Client,
+            IMPORT => Self::Import,
+            _ => Self::Unknown,
         }
     }
 }
@@ -189,16 +233,21 @@ pub fn relay_name(stream: &str, url: &str) -> String {
 /// Whether a log name stands for the relay with this URL, through any stream. Older entries name only the
 /// stream, so they match every relay of it.
 pub fn is_from_relay(log_name: &str, stream: &str, url: &str) -> bool {
-    let Some(origin) = log_name.strip_prefix(UPSTREAM) else { return false };
-    match origin.split_once('/') {
-        Some((_, origin)) => origin == url,
-        None => origin == stream,
+    match LoggedOrigin::parse(log_name) {
+        LoggedOrigin::Relay { url: Some(logged), .. } => logged == url,
+        LoggedOrigin::Relay { stream: logged, url: None } => logged == stream,
+        _ => false,
     }
 }
 
 /// Whether a log name stands for the swarm of any topic.
 pub fn is_from_swarm(log_name: &str) -> bool {
-    log_name.starts_with(SWARM)
+    matches!(LoggedOrigin::parse(log_name), LoggedOrigin::Swarm { .. })
+}
+
+/// Whether a log name stands for a client of this relay.
+pub fn is_from_client(log_name: &str) -> bool {
+    LoggedOrigin::parse(log_name) == LoggedOrigin::Client
 }
 
 /// The log name of all events that a topic's swarm delivered.

@@ -53,7 +53,7 @@ pub use chain::{
 pub use host_services::HostServices;
 pub use kv::Kv;
 pub use package::fingerprint::fingerprint;
-pub use recent::LogPage;
+pub use recent::{LogAction, LogPage, LogSelection};
 pub use summary::{ManifestSummary, PluginDetails, PluginState, PluginSummary};
 pub use wasm::{capabilities::downloads::DOWNLOADS_DIR, compile_cache::CompileCache};
 

@@ -1,7 +1,11 @@
 //! Keeps the newest verdicts, failures and output of a plugin in memory, for `plugin log`.
+//!
+//! The page shows this log too, but may not read direct messages. So an entry is marked as confidential if it is
+//! about such an event, or may quote one.
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    fmt,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,19 +20,52 @@ use serde_json::{Value, json};
 
 use crate::package::manifest::{OriginKind, Way};
 
-pub const FAILED: &str = "failed";
-pub const OUTPUT: &str = "output";
-/// In which a job usually ends.
+/// The time in which a job usually ends.
 pub const JOB_TIME: Duration = Duration::from_secs(60);
 
 /// For failures, output and verdicts each, so that a flood of one leaves the others.
 const MAX_ENTRIES: usize = 1_000;
 const MAX_BYTES: usize = 2 << 20;
 
+/// What a plugin has done.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogAction {
+    Failed,
+    Hide,
+    Hold,
+    NarrowQuery,
+    Output,
+    Reject,
+    RejectQuery,
+    Release,
+    Route,
+    ShadowReject,
+}
+
+/// Writes the name that JSON has.
+impl fmt::Display for LogAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// Selects entries of the log.
+#[derive(Clone, Copy)]
+pub struct LogSelection {
+    pub only_failures: bool,
+    /// Also the entries about direct messages and personal kinds.
+    pub with_confidential: bool,
+    /// Only this many of the newest.
+    pub limit: usize,
+}
+
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct LogEntry {
     pub at: u64,
-    pub action: String,
+    pub action: LogAction,
     /// It had no effect.
     pub shadow: bool,
     pub text: String,
@@ -47,12 +84,24 @@ pub struct LogPage {
 
 #[derive(Clone)]
 struct Record {
+    /// Orders the records of all buffers.
     number: u64,
     entry: LogEntry,
-    /// Parsed only when it is read.
+    /// The event's JSON, which is parsed only when the log is read.
     event: Option<Arc<str>>,
     bytes: usize,
     is_confidential: bool,
+}
+
+impl Record {
+    fn into_entry(mut self) -> LogEntry {
+        if let Some(case) = &mut self.entry.case
+            && let Some(event) = self.event
+        {
+            case["event"] = serde_json::from_str(&event).unwrap_or_default();
+        }
+        self.entry
+    }
 }
 
 #[derive(Default)]
@@ -60,10 +109,30 @@ pub struct Recent(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Each with its bytes.
-    rings: [(VecDeque<Record>, usize); 3],
-    totals: BTreeMap<&'static str, u64>,
+    failures: RingBuffer,
+    output: RingBuffer,
+    verdicts: RingBuffer,
+    totals: BTreeMap<LogAction, u64>,
+    /// Until this time, the plugin may be working on a confidential event.
     confidential_until: Option<Instant>,
+}
+
+#[derive(Default)]
+struct RingBuffer {
+    records: VecDeque<Record>,
+    bytes: usize,
+}
+
+impl RingBuffer {
+    fn push(&mut self, record: Record) {
+        self.bytes += record.bytes;
+        while (self.records.len() >= MAX_ENTRIES || self.bytes > MAX_BYTES)
+            && let Some(oldest) = self.records.pop_front()
+        {
+            self.bytes -= oldest.bytes;
+        }
+        self.records.push_back(record);
+    }
 }
 
 fn is_confidential(event: &Event) -> bool {
@@ -81,62 +150,58 @@ impl Recent {
         }
     }
 
+    /// Records a failure or a line of output that belongs to no event.
+    pub fn add_text(&self, action: LogAction, text: String) {
+        let shadow = false;
+        self.add(action, text, shadow, None);
+    }
+
+    /// Records an action. With `shadow`, it had no effect.
     pub fn add(
         &self,
-        action: &'static str,
+        action: LogAction,
         text: String,
         shadow: bool,
         about: Option<(&Event, &Context<'_>)>,
     ) {
-        let (event, case) =
-            about.map(|(event, context)| (event.json().clone(), arrival(context))).unzip();
+        let event = about.map(|(event, _)| event.json().clone());
+        let case = about.map(|(_, context)| arrival(context));
         let bytes = text.len() + event.as_deref().map_or(0, str::len);
-        let entry = LogEntry { at: unix_now(), action: action.to_owned(), shadow, text, case };
+        let entry = LogEntry { at: unix_now(), action, shadow, text, case };
         let mut state = self.0.lock();
         // A shadow hides nothing, so each pass over stored events finds them again.
-        if shadow
-            && action == "hide"
-            && state.rings[2].0.iter().any(|known| known.entry.shadow && known.event == event)
-        {
+        let is_same = |known: &Record| known.entry.shadow && known.event == event;
+        if shadow && action == LogAction::Hide && state.verdicts.records.iter().any(is_same) {
             return;
         }
-        let is_confidential = about
-            .map_or(state.confidential_until > Some(Instant::now()), |(event, _)| {
-                is_confidential(event)
-            });
+        let is_confidential = match about {
+            Some((event, _)) => is_confidential(event),
+            None => state.confidential_until.is_some_and(|until| Instant::now() < until),
+        };
         *state.totals.entry(action).or_default() += 1;
         let number = state.totals.values().sum();
-        let (ring, used) =
-            &mut state.rings[[FAILED, OUTPUT].iter().position(|own| *own == action).unwrap_or(2)];
-        *used += bytes;
-        while (ring.len() >= MAX_ENTRIES || *used > MAX_BYTES)
-            && let Some(oldest) = ring.pop_front()
-        {
-            *used -= oldest.bytes;
-        }
-        ring.push_back(Record { number, entry, event, bytes, is_confidential });
+        let buffer = match action {
+            LogAction::Failed => &mut state.failures,
+            LogAction::Output => &mut state.output,
+            _ => &mut state.verdicts,
+        };
+        buffer.push(Record { number, entry, event, bytes, is_confidential });
     }
 
-    pub fn read(&self, only_failures: bool, limit: usize, with_confidential: bool) -> LogPage {
+    pub fn read(&self, selection: LogSelection) -> LogPage {
         let state = self.0.lock();
         let totals =
-            state.totals.iter().map(|(action, count)| ((*action).to_owned(), *count)).collect();
-        let mut records = Vec::from_iter(state.rings.iter().flat_map(|(ring, _)| ring).cloned());
+            state.totals.iter().map(|(action, count)| (action.to_string(), *count)).collect();
+        let mut records = Vec::from(state.failures.records.clone());
+        if !selection.only_failures {
+            records.extend(state.output.records.iter().cloned());
+            records.extend(state.verdicts.records.iter().cloned());
+        }
         drop(state);
-        records.retain(|record| {
-            (with_confidential || !record.is_confidential)
-                && (!only_failures || record.entry.action == FAILED)
-        });
+        records.retain(|record| selection.with_confidential || !record.is_confidential);
         records.sort_by_key(|record| record.number);
-        let entries = records.drain(records.len().saturating_sub(limit)..).map(
-            |Record { mut entry, event, .. }| {
-                if let Some((case, event)) = entry.case.as_mut().zip(event) {
-                    case["event"] = serde_json::from_str(&event).unwrap_or_default();
-                }
-                entry
-            },
-        );
-        LogPage { totals, entries: entries.collect() }
+        let newest = records.split_off(records.len().saturating_sub(selection.limit));
+        LogPage { totals, entries: newest.into_iter().map(Record::into_entry).collect() }
     }
 }
 
@@ -168,11 +233,15 @@ mod tests {
     fn a_flood_of_output_is_bounded_and_leaves_the_failures() {
         for (bytes, kept) in [(1, 1_000), (4_096, 512)] {
             let recent = Recent::default();
-            recent.add(FAILED, "why".into(), false, None);
-            (0..3_000).for_each(|_| recent.add(OUTPUT, "x".repeat(bytes), false, None));
-            let LogPage { totals, entries } = recent.read(false, usize::MAX, false);
+            recent.add_text(LogAction::Failed, "why".into());
+            (0..3_000).for_each(|_| recent.add_text(LogAction::Output, "x".repeat(bytes)));
+            let LogPage { totals, entries } = recent.read(LogSelection {
+                only_failures: false,
+                with_confidential: false,
+                limit: usize::MAX,
+            });
             assert_eq!(
-                (entries.len(), entries[0].text.as_str(), totals[OUTPUT]),
+                (entries.len(), entries[0].text.as_str(), totals["output"]),
                 (kept + 1, "why", 3_000)
             );
         }

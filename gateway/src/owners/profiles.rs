@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::OwnerService;
 use crate::{
-    pipeline::{EventReader, LogEntry, LogTail, Origin, StoreError, Target, context::is_outdated},
+    pipeline::{
+        EventReader, LogEntry, LogTail, Origin, StoreError, Target, context::is_outdated,
+        origin::is_from_client,
+    },
     protocol::context,
 };
 
@@ -22,7 +25,7 @@ impl OwnerService {
     async fn add_profiles(&self, entries: Vec<LogEntry>) -> Result<(), StoreError> {
         let (store, mut authors) = (&*self.setup.store, BTreeSet::new());
         for LogEntry { event, topic, origin, .. } in entries {
-            if &*origin == "client" && context::has_context(event.kind) {
+            if is_from_client(&origin) && context::has_context(event.kind) {
                 authors.extend(topic.map(|topic| (event.pubkey, topic)));
             }
         }

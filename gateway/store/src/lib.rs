@@ -75,9 +75,7 @@ mod tests;
 
 use std::{path::PathBuf, sync::Arc, thread::JoinHandle};
 
-use nostr_gateway_pipeline::{
-    EventReader, EventWriter, PrivateTopics, Seq, StoreError, metrics::Metrics,
-};
+use nostr_gateway_pipeline::{PrivateTopics, Seq, StoreError, metrics::Metrics};
 use nostr_gateway_protocol::{Filter, TopicName};
 use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;

@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt, future::BoxFuture};
+use futures_util::future::BoxFuture;
 use iroh::{EndpointId, endpoint::Connection};
 use nostr_gateway_pipeline::{
     PeerId,

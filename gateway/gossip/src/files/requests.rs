@@ -5,17 +5,14 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::{
-    StreamExt,
-    stream::{self},
-};
+use futures_util::stream::{self};
 use iroh::{
     EndpointId,
     endpoint::{Connection, RecvStream, SendStream},
 };
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileHash, FileResponse, FileSource, TopicFile},
+    files::{FileHash, FileResponse, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use tokio::{io::AsyncReadExt, time::timeout};

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, SeekFrom};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::endpoint::{Connection, RecvStream, SendStream};
-use nostr_gateway_pipeline::files::{FileSource, TopicFile};
+use nostr_gateway_pipeline::files::TopicFile;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nostr_gateway_pipeline::{LogEntry, Room, Seq};
+use nostr_gateway_pipeline::{LogEntry, Room, Seq, origin::is_from_client};
 use nostr_gateway_protocol::{
     PublicKey,
     room::{MESSAGE_KINDS, RoomId, RoomKeys},
@@ -37,7 +37,7 @@ impl<'t> WriterRecorder<'t> {
     pub fn record(&self, entries: &[LogEntry]) {
         for LogEntry { seq, event, topic, origin, .. } in entries {
             if topic.as_ref() == Some(self.topic.name())
-                && &**origin == "client"
+                && is_from_client(origin)
                 && MESSAGE_KINDS.contains(&event.kind)
                 && self.revoked_at.get(&event.pubkey).is_none_or(|revoked_at| seq > revoked_at)
             {

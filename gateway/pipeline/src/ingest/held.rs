@@ -5,7 +5,8 @@ use nostr_gateway_sys::clock::unix_now;
 
 use super::{Candidate, Ingest};
 use crate::{
-    Audience, DiscardReason, Origin, Outcome, PendingReview, ReviewQueue, StoreError, Target,
+    Audience, DiscardReason, Namespace, Origin, Outcome, PendingReview, ReviewQueue, StoreError,
+    Target,
     budget::Admission,
     refusals::{Cause, Grounds, Subject},
     retry::{Discard, StreamRetry},
@@ -42,7 +43,7 @@ impl Ingest {
         let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(()) };
         let origin = Origin::of_log_name(&held.origin);
         if let JobVerdict::Reject(reason) = verdict {
-            let plugin = name.trim_end_matches(crate::PUBLIC_DATA).to_owned();
+            let plugin = Namespace::parse(name).plugin.to_owned();
             // First, so that a crash cannot lose the event.
             if matches!(origin, Origin::Upstream { .. }) {
                 let retries = self.budgets().retries();

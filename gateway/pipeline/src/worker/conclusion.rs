@@ -59,7 +59,7 @@ pub(super) fn conclude(
     if deciding.related.present.is_none() {
         if private.is_from_removed(origin) {
             let reason = FROM_REMOVED_MEMBER.to_owned();
-            return hold_for_review(deciding, reason, Effects::default(), shared);
+            return hold_for_review(deciding, HeldBy::Removal, reason, Effects::default(), shared);
         }
         if private.is_from_unconfirmed(origin)
             && !deciding.is_ephemeral()
@@ -70,7 +70,7 @@ pub(super) fn conclude(
     }
     match review {
         Some(reason) if needs_review(&deciding) => {
-            hold_for_review(deciding, reason, effects, shared)
+            hold_for_review(deciding, HeldBy::Plugin, reason, effects, shared)
         }
         _ => accept(deciding, effects, shared),
     }
@@ -147,7 +147,13 @@ fn needs_review(deciding: &PendingDecision) -> bool {
 }
 
 /// Puts an event into the review queue instead of the store.
-fn hold_for_review(deciding: PendingDecision, reason: String, effects: Effects, shared: &Shared) {
+fn hold_for_review(
+    deciding: PendingDecision,
+    by: HeldBy,
+    reason: String,
+    effects: Effects,
+    shared: &Shared,
+) {
     let refused = |text: &'static str, grounds| {
         Answer::with(Outcome::Refused(Cause::Review, Reason::blocked(text)), grounds)
     };
@@ -164,9 +170,9 @@ fn hold_for_review(deciding: PendingDecision, reason: String, effects: Effects, 
     let PendingDecision { event, way, account, placed, reply, permits, .. } = deciding;
     let writer = shared.writer.clone();
     // Without a record, the copy of another member is still fetched.
-    let discard = match reason.as_str() {
-        FROM_REMOVED_MEMBER => None,
-        _ => discard_of(&way, DiscardReason::Held, grounds.plugin.clone()),
+    let discard = match by {
+        HeldBy::Removal => None,
+        HeldBy::Plugin => discard_of(&way, DiscardReason::Held, grounds.plugin.clone()),
     };
     let mut placement = placed.placement;
     // An approved event is shared at once, so the queue gets the placement that would follow the deferral.
@@ -212,6 +218,13 @@ fn hold_for_review(deciding: PendingDecision, reason: String, effects: Effects, 
         drop((permits, on_stored));
     };
     shared.writer.hold_for_review(review, Box::new(done));
+}
+
+/// Why an event enters the review queue.
+enum HeldBy {
+    Plugin,
+    /// Only a removed member has delivered it.
+    Removal,
 }
 
 /// Places the event with the route of a plugin, and without the topics that plugins keep it out of.

@@ -18,7 +18,7 @@ use crate::{
         shipped,
     },
     program::Program,
-    recent::FAILED,
+    recent::LogAction,
     summary::{PluginState, PluginSummary},
     wasm::{
         bindings::nostr_gateway::plugin::log::Level,
@@ -216,9 +216,9 @@ impl ChainEntry {
     }
 
     /// Logs what it has done with an event, or in shadow mode would have.
-    pub fn record(&self, action: &'static str, text: String, event: &Event, context: &Context<'_>) {
+    pub fn record(&self, action: LogAction, text: String, event: &Event, context: &Context<'_>) {
         let Some(log) = self.log() else { return };
-        if self.is_dry_run() && action != FAILED {
+        if self.is_dry_run() && action != LogAction::Failed {
             log.print(Level::Info, &format!("dry run: would {action} {}: {text}", event.id));
         }
         log.recent.add(action, text, self.is_dry_run(), Some((event, context)));
@@ -235,15 +235,15 @@ impl ChainEntry {
         let record = |action, text| self.record(action, text, event, context);
         match verdict.as_ref()? {
             Verdict::Route(topics) if self.is_dry_run() => {
-                record("route", json!(topics).to_string())
+                record(LogAction::Route, json!(topics).to_string())
             }
             Verdict::Accept | Verdict::Route(_) => {}
             _ if is_exempt => {}
-            Verdict::Reject(reason) => record("reject", reason.to_string()),
-            Verdict::ShadowReject => record("shadow-reject", String::new()),
-            Verdict::Hold(reason) => record("hold", reason.clone()),
+            Verdict::Reject(reason) => record(LogAction::Reject, reason.to_string()),
+            Verdict::ShadowReject => record(LogAction::ShadowReject, String::new()),
+            Verdict::Hold(reason) => record(LogAction::Hold, reason.clone()),
             Verdict::Wait(awaited) => {
-                record("hold", awaited.to_string());
+                record(LogAction::Hold, awaited.to_string());
                 if self.is_dry_run() {
                     awaited.queue.shadow.add(&awaited.job, as_held(event, context));
                 }

@@ -24,6 +24,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::{
     chain::entry::ChainEntry,
+    recent::LogAction,
     wasm::capabilities::{HidingCalls, HidingState},
 };
 
@@ -137,7 +138,7 @@ impl Arriving {
     ) {
         let Some(state) = entry.hiding() else { return };
         if let Some(hide) = calls.hides.first().filter(|_| !is_owner) {
-            entry.record("hide", hide.reason.clone(), event, context);
+            entry.record(LogAction::Hide, hide.reason.clone(), event, context);
             if !entry.is_dry_run() {
                 self.hides.extend(calls.hides);
             }

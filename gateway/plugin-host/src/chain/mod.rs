@@ -28,9 +28,8 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use nostr_gateway_pipeline::PUBLIC_DATA;
 use nostr_gateway_pipeline::{
-    Direction, Policy, PolicyWorker, StoreError, StreamScopes,
+    Direction, Namespace, Policy, PolicyWorker, StoreError, StreamScopes,
     metrics::{Metrics, PluginLabels, PluginStateLabels},
 };
 use nostr_gateway_sys::tasks;
@@ -47,6 +46,7 @@ use super::{
     summary::{ManifestSummary, PluginDetails, PluginState, PluginSummary},
     wasm::{compile_cache::CompileCache, engine::EngineError},
 };
+use crate::{LogPage, LogSelection};
 pub use shared::ChainConfig;
 use shared::{Shared, SourceStamps};
 use version::ChainVersion;
@@ -169,7 +169,7 @@ impl PluginChain {
         if self.shared.generation().entries.iter().any(|entry| entry.id == id) {
             return Err(StoreError::Other(format!("plugin {id} is still installed")));
         }
-        self.shared.services.kv.forget(&format!("{id}{PUBLIC_DATA}"))?;
+        self.shared.services.kv.forget(&Namespace::public(id).to_string())?;
         self.shared.services.kv.forget(id)
     }
 
@@ -234,18 +234,12 @@ impl PluginChain {
         })
     }
 
-    /// The newest entries of a plugin's log. Confidential ones are about direct messages and personal kinds.
-    pub fn log(
-        &self,
-        id: &str,
-        only_failures: bool,
-        limit: usize,
-        with_confidential: bool,
-    ) -> Option<crate::LogPage> {
-        let exists = self.shared.generation().entries.iter().any(|entry| entry.id == id);
-        exists.then(|| {
-            self.shared.loader.log(id).recent.read(only_failures, limit, with_confidential)
-        })
+    /// The newest entries of a plugin's log; `None` for an unknown plugin.
+    pub fn log(&self, id: &str, selection: LogSelection) -> Option<LogPage> {
+        if self.shared.generation().entries.iter().all(|entry| entry.id != id) {
+            return None;
+        }
+        Some(self.shared.loader.log(id).recent.read(selection))
     }
 
     /// Ends the quarantine of a plugin. Returns whether it was in one, or `None` if there is no such plugin.

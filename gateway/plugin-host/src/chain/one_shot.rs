@@ -6,7 +6,7 @@ use nostr_gateway_pipeline::metrics::{PluginIdLabels, PluginLabels};
 
 use super::{PluginChain, entry::ChainEntry};
 use crate::{
-    recent::FAILED,
+    recent::LogAction,
     wasm::{call_error::CallError, plugin::Plugin},
 };
 
@@ -39,7 +39,7 @@ impl PluginChain {
                 count("failed");
                 let labels = PluginIdLabels { plugin: entry.id.clone() };
                 self.metrics().plugin_traps.get_or_create(&labels).inc();
-                plugin.shared.log.recent.add(FAILED, failure.to_string(), false, None);
+                plugin.shared.log.recent.add_text(LogAction::Failed, failure.to_string());
                 entry.health.failed(&plugin.shared.log, &failure, permit);
                 None
             }

@@ -10,6 +10,7 @@ use nostr_gateway_sys::tasks;
 use super::{PluginChain, progress};
 use crate::{
     package::manifest::OnFailure,
+    recent::LogAction,
     wasm::{instance::Instance, plugin::Plugin, query::Checked},
 };
 
@@ -49,8 +50,10 @@ impl PluginChain {
                     );
                 };
                 match &checked {
-                    Checked::Reject(reason) => record("reject-query", &format_args!(": {reason}")),
-                    Checked::Narrow(_) if entry.is_dry_run() => record("narrow-query", &""),
+                    Checked::Reject(reason) => {
+                        record(LogAction::RejectQuery, &format_args!(": {reason}"))
+                    }
+                    Checked::Narrow(_) if entry.is_dry_run() => record(LogAction::NarrowQuery, &""),
                     _ => {}
                 }
                 Ok(checked)

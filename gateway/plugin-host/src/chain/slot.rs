@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{TopicName, VerifiedEvent};
 
 use super::{call_metrics::Calls, entry::ChainEntry, time_budget::Budget, verdict::Verdict};
 use crate::{
-    recent::{FAILED, JOB_TIME},
+    recent::{JOB_TIME, LogAction},
     wasm::{
         call_error::CallError,
         capabilities::Facts,
@@ -93,7 +93,7 @@ impl PluginSlot {
                 self.instance.take_if(|instance| !instance.is_alive());
                 self.calls.failed.inc();
                 self.calls.traps.inc();
-                self.entry.record(FAILED, failure.to_string(), event, context);
+                self.entry.record(LogAction::Failed, failure.to_string(), event, context);
                 self.entry.health.failed(&plugin.shared.log, &failure, permit);
                 None
             }

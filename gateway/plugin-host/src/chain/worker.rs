@@ -18,7 +18,7 @@ use super::{
     version::ChainVersion,
 };
 use crate::{
-    package::manifest::OnFailure, program::ProgramAnswer, recent::FAILED,
+    package::manifest::OnFailure, program::ProgramAnswer, recent::LogAction,
     wasm::convert::LoweredEvent,
 };
 
@@ -201,7 +201,9 @@ impl PolicyWorker for ChainWorker {
         let verdict = match reply {
             ProgramAnswer::Verdict(verdict) => Some(verdict),
             ProgramAnswer::Failed(cause) => {
-                cause.inspect(|cause| entry.record(FAILED, cause.to_string(), event, context));
+                cause.inspect(|cause| {
+                    entry.record(LogAction::Failed, cause.to_string(), event, context)
+                });
                 None
             }
             ProgramAnswer::Busy if entry.is_dry_run() => None,

@@ -64,7 +64,7 @@ impl Command for Share {
         if let Some(why) = way_out.bars(&event, unix_now()) {
             return Err(refused(why));
         }
-        let origin = Origin::of_log_name("client").by_operator();
+        let origin = Origin::unknown_client().by_operator();
         let outcome = core.ingest.submit(Candidate { event, origin, target }).await;
         if let Some(reason) = outcome.refusal() {
             return Err(refused(&reason.to_string()));

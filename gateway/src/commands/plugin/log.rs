@@ -10,7 +10,7 @@ use crate::{
         format::{ago, joined, plain, table},
     },
     page::Role,
-    plugins::LogPage,
+    plugins::{LogAction, LogPage, LogSelection},
 };
 
 const EXCERPT_CHARS: usize = 60;
@@ -34,10 +34,14 @@ impl Command for PluginLog {
     type Reply = LogPage;
 
     async fn run(&self, gateway: &Context) -> Result<LogPage, CommandError> {
-        let (plugins, limit) = (&gateway.core()?.plugins, self.limit.unwrap_or(usize::MAX));
-        plugins
-            .log(&self.id, self.failed, limit, matches!(gateway.actor, Actor::Operator))
-            .ok_or_else(|| super::unknown(plugins, &self.id))
+        let plugins = &gateway.core()?.plugins;
+        let selection = LogSelection {
+            only_failures: self.failed,
+            // The page may not read direct messages.
+            with_confidential: matches!(gateway.actor, Actor::Operator),
+            limit: self.limit.unwrap_or(usize::MAX),
+        };
+        plugins.log(&self.id, selection).ok_or_else(|| super::unknown(plugins, &self.id))
     }
 
     fn audit(&self, _: Option<&LogPage>) -> Audited {
@@ -54,7 +58,8 @@ impl Command for PluginLog {
         }
         let rows = Vec::from_iter(entries.iter().map(|entry| {
             let field = |name| entry.case.as_ref().and_then(|case| case["event"][name].as_str());
-            let would = if entry.shadow && entry.action != "failed" { "would " } else { "" };
+            let would =
+                if entry.shadow && entry.action != LogAction::Failed { "would " } else { "" };
             let excerpt = field("content")
                 .map(|text| format!("  {:?}", String::from_iter(text.chars().take(EXCERPT_CHARS))));
             vec![

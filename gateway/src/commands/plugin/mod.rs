@@ -19,7 +19,7 @@ pub use text::{details, requirements, state, table_of};
 use super::{Audited, Command, CommandError, Context, Entry, entry};
 use crate::{
     page::Role,
-    pipeline::PUBLIC_DATA,
+    pipeline::Namespace,
     plugins::{
         PluginChain, PluginDetails, PluginState, PluginSummary,
         package::{
@@ -70,7 +70,7 @@ pub(super) async fn summaries(gateway: &Context) -> Result<Vec<PluginSummary>, C
 async fn add_waiting(gateway: &Context, plugins: &mut [PluginSummary]) {
     // `status` must also work with a damaged database.
     for (name, count) in gateway.store.waiting_counts().await.unwrap_or_default() {
-        let id = name.trim_end_matches(PUBLIC_DATA);
+        let id = Namespace::parse(&name).plugin;
         if let Some(plugin) = plugins.iter_mut().find(|plugin| plugin.id == id) {
             *plugin.waiting.get_or_insert(0) += count;
         }

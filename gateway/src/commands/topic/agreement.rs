@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     clock::unix_now,
-    commands::{Command, CommandError, Context, format::ago},
+    commands::{CommandError, Context, format::ago},
     gossip::{FollowCoverage, SyncProgress},
     pipeline::{DiscardReason, EventReader, EventWriter},
     plural::pluralize,

@@ -23,11 +23,24 @@ pub enum Why {
     OutsideWindow,
 }
 
+/// What has refused an event, with the names of the command `refused`.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+enum RefusingRule {
+    Ban,
+    Limit,
+    Plugin,
+    Review,
+}
+
+/// The events that differ for one cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Difference {
     pub why: Why,
-    /// For refused and failed events: `plugin`, `review`, `ban` or `limit`, as in the command `refused`.
-    rule: Option<String>,
+    /// Only for refused and failed events.
+    rule: Option<RefusingRule>,
     plugin: Option<String>,
     events: usize,
 }
@@ -42,16 +55,16 @@ impl Differences {
         for ((reason, plugin), events) in tally {
             use DiscardReason::*;
             let (why, rule) = match reason {
-                Failed => (Why::Failed, Some("plugin")),
-                Rejected | RateLimited => (Why::Refused, Some("plugin")),
-                Held => (Why::Refused, Some("review")),
-                Banned => (Why::Refused, Some("ban")),
-                Refused => (Why::Refused, Some("limit")),
+                Failed => (Why::Failed, Some(RefusingRule::Plugin)),
+                Rejected | RateLimited => (Why::Refused, Some(RefusingRule::Plugin)),
+                Held => (Why::Refused, Some(RefusingRule::Review)),
+                Banned => (Why::Refused, Some(RefusingRule::Ban)),
+                Refused => (Why::Refused, Some(RefusingRule::Limit)),
                 Evicted | EvictedStranger => (Why::OverBudget, None),
                 Removed => (Why::Removed, None),
                 Replaced | Deleted | Vanished => (Why::Obsolete, None),
             };
-            all.insert(Difference { why, rule: rule.map(str::to_owned), plugin, events });
+            all.insert(Difference { why, rule, plugin, events });
         }
         all
     }
@@ -61,7 +74,7 @@ impl Differences {
     }
 
     fn insert(&mut self, new: Difference) {
-        let key = |one: &Difference| (one.why, one.rule.clone(), one.plugin.clone());
+        let key = |one: &Difference| (one.why, one.rule, one.plugin.clone());
         match self.0.binary_search_by_key(&key(&new), key) {
             Ok(at) => self.0[at].events += new.events,
             Err(at) if new.events > 0 => self.0.insert(at, new),
@@ -84,12 +97,16 @@ impl Differences {
 impl Difference {
     fn text(&self) -> String {
         let plugin = self.plugin.as_ref().map_or("a plugin".into(), |id| format!("plugin {id}"));
-        let why = match (self.why, self.rule.as_deref()) {
+        let why = match (self.why, self.rule) {
             (Why::Failed, Some(_)) => &format!("failed in {plugin}"),
             (Why::Failed, None) => "failed",
-            (Why::Refused, Some("plugin")) => &format!("refused by {plugin}"),
-            (Why::Refused, Some("review")) => &format!("held by {plugin} or refused in review"),
-            (Why::Refused, rule) => &format!("refused by a {}", rule.unwrap_or("rule")),
+            (Why::Refused, Some(RefusingRule::Plugin)) => &format!("refused by {plugin}"),
+            (Why::Refused, Some(RefusingRule::Review)) => {
+                &format!("held by {plugin} or refused in review")
+            }
+            (Why::Refused, Some(RefusingRule::Ban)) => "refused by a ban",
+            (Why::Refused, Some(RefusingRule::Limit)) => "refused by a limit",
+            (Why::Refused, None) => "refused by a rule",
             (Why::OverBudget, _) => "expired, evicted or over budget",
             (Why::Removed, _) => "removed by the operator",
             (Why::Obsolete, _) => "deleted or replaced only here",

@@ -141,7 +141,7 @@ impl Members {
     }
 
     pub fn text(&self) -> String {
-        let (list, topic) = (&self.list, self.name.quoted());
+        let list = &self.list;
         if !list.is_admitted {
             let why = String::from_iter(list.not_accepted.iter().map(|why| format!("{why}\n")));
             return format!("waiting for a member to admit this gateway\n{why}");
@@ -172,26 +172,33 @@ impl Members {
         text += &self.ended_invites();
         text += &self.removals();
         text.extend(list.not_accepted.iter().chain(&list.paused).map(|why| format!("{why}\n")));
-        for MemberStatus { short_id: id, disputed, is_admin, is_self, .. } in &list.members {
-            if *disputed {
-                text += &format!(
-                    "{id} is said to have been removed; an admin decides with: nostr-gateway topic confirm {topic} --remove {id}, or --keep {id}\n"
-                );
-            } else if *is_admin && !is_self && list.is_admin && list.paused.is_some() {
-                text += &format!(
-                    "if {id} is your lost machine: nostr-gateway topic confirm {topic} --remove {id}\n"
-                );
-            }
-        }
-        if list.paused.is_some() && list.is_admin && !text.contains("--remove") {
-            text += &format!(
-                "to go on without a lost machine: nostr-gateway topic confirm {topic} --remove ID\n"
-            );
-        }
+        text += &self.confirmation_advice();
         if list.catching_up {
             text += "the topic has not caught up; answers to unknown events wait for that, or for `topic confirm --share-answers`\n";
         }
         text
+    }
+
+    /// The `topic confirm` commands that end a dispute, or the pause of an admin.
+    fn confirmation_advice(&self) -> String {
+        let confirm = format!("nostr-gateway topic confirm {}", self.name.quoted());
+        let is_paused_admin = self.list.is_admin && self.list.paused.is_some();
+        let mut lines = Vec::new();
+        for member in &self.list.members {
+            let id = &member.short_id;
+            if member.disputed {
+                lines.push(format!(
+                    "{id} is said to have been removed; an admin decides with: \
+                        {confirm} --remove {id}, or --keep {id}\n"
+                ));
+            } else if is_paused_admin && member.is_admin && !member.is_self {
+                lines.push(format!("if {id} is your lost machine: {confirm} --remove {id}\n"));
+            }
+        }
+        if is_paused_admin && lines.is_empty() {
+            lines.push(format!("to go on without a lost machine: {confirm} --remove ID\n"));
+        }
+        lines.concat()
     }
 }
 

@@ -174,6 +174,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::clock::unix_now;
 
     fn verdict(mut result: Value, comparison: Value) -> (String, bool) {
         (result["finished"], result["compared"]) = (json!(true), json!(1));

@@ -1,11 +1,7 @@
 //! Reads the pages of a database without SQLite, which refuses a file whose first page or end is lost. The
 //! format is described at <https://www.sqlite.org/fileformat.html>.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::Path,
-};
+use std::{fs::File, io, path::Path};
 
 use super::{
     btree::Node,

@@ -3,7 +3,7 @@
 
 use std::{path::Path, time::Duration};
 
-use nostr_gateway_pipeline::{KvChange, KvPair, KvStore, PUBLIC_DATA, StoreError};
+use nostr_gateway_pipeline::{KvChange, KvPair, KvStore, Namespace, StoreError};
 use rusqlite::{Connection, OpenFlags, params};
 
 use crate::{
@@ -57,7 +57,7 @@ impl KvStore for Store {
 /// # Errors
 /// When the database cannot be changed.
 pub fn forget_plugin(data_dir: &Path, plugin: &str) -> Result<(), StoreError> {
-    delete_offline(data_dir, "plugin_kv", &format!("{plugin}{PUBLIC_DATA}"))?;
+    delete_offline(data_dir, "plugin_kv", &Namespace::public(plugin).to_string())?;
     delete_offline(data_dir, "plugin_kv", plugin)
 }
 

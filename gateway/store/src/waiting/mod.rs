@@ -4,7 +4,7 @@
 mod downtimes;
 
 use nostr_gateway_pipeline::{
-    Audience, Awaited, LocalReason, PUBLIC_DATA, PendingReview, Removal, StoreError,
+    Audience, Awaited, LocalReason, Namespace, PendingReview, Removal, StoreError,
 };
 use nostr_gateway_protocol::EventId;
 use rusqlite::{Connection, Row};
@@ -79,7 +79,7 @@ const QUEUES: [Queue; 4] = [
         is_stored: false,
         wait: |row| {
             let name: String = row.get("key")?;
-            Ok(Wait::Job { plugin: name.trim_end_matches(PUBLIC_DATA).to_owned() })
+            Ok(Wait::Job { plugin: Namespace::parse(&name).plugin.to_owned() })
         },
     },
     Queue {

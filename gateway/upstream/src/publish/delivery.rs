@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     EventReader, LogEntry, Receipt, Seq, StoreError,
     context::{OUTDATED, is_outdated},
+    origin::is_from_client,
 };
 use nostr_gateway_protocol::EventId;
 
@@ -41,7 +42,7 @@ impl RelayPublisher {
                 Ok(is_gone.then_some(Withholding::Removed))
             };
             let result = client.send(&outgoing, look_up).await;
-            if seq > 0 && &*outgoing.origin == "client" && !client.rules_out(&outgoing.event) {
+            if seq > 0 && is_from_client(&outgoing.origin) && !client.rules_out(&outgoing.event) {
                 record_receipt(&mut receipts.lock(), outgoing.event.id, &result);
             }
             (seq, result)

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::StreamExt;
 use iroh::{EndpointAddr, EndpointId, endpoint::Connection};
 use iroh_gossip::proto::PeerData;
 use nostr_gateway_protocol::TopicName;

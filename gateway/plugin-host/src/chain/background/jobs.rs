@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::{Background, BackgroundWork, Work, on_own_thread};
 use crate::{
     job_queue::{JobQueue, RunEnd},
-    recent::JOB_TIME,
+    recent::{JOB_TIME, LogAction},
     sanitize::one_line,
     wasm::{capabilities::jobs::JobCall, instance::Instance},
 };
@@ -113,10 +113,10 @@ impl Work {
         };
         match &verdict {
             JobVerdict::Reject(reason) => {
-                self.entry.record("reject", reason.to_string(), event, &context)
+                self.entry.record(LogAction::Reject, reason.to_string(), event, &context)
             }
             _ if self.entry.is_dry_run() => {
-                self.entry.record("release", String::new(), event, &context)
+                self.entry.record(LogAction::Release, String::new(), event, &context)
             }
             _ => {}
         }

@@ -8,12 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{Ingest, PUBLIC_DATA, ReviewQueue, StoreError, review::JobVerdict};
+use nostr_gateway_pipeline::{Ingest, Namespace, ReviewQueue, StoreError, review::JobVerdict};
 use nostr_gateway_sys::tasks::{self, OwnedTask};
 
 use super::{PluginChain, entry::ChainEntry, health::BackgroundWork, shared::Shared};
 use crate::{
-    recent::FAILED,
+    recent::LogAction,
     wasm::{bindings::nostr_gateway::plugin::log::Level, plugin::Plugin},
 };
 
@@ -85,9 +85,9 @@ impl Background {
     async fn find_waiting(&self) -> Result<(), StoreError> {
         for (name, job) in self.store.awaited_jobs().await? {
             let chain = self.shared.generation();
-            let entry = chain.evaluates().find(|entry| {
-                entry.id == name.trim_end_matches(PUBLIC_DATA) && !entry.is_dry_run()
-            });
+            let entry = chain
+                .evaluates()
+                .find(|entry| entry.id == Namespace::parse(&name).plugin && !entry.is_dry_run());
             let queue = entry
                 .and_then(|entry| entry.plugin()?.shared.jobs.as_ref())
                 .filter(|queue| queue.name == name);
@@ -129,7 +129,7 @@ impl Work {
     fn log_failure(&self, text: String) {
         self.entry.health.failures.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         self.plugin.shared.log.print(Level::Warn, &text);
-        self.plugin.shared.log.recent.add(FAILED, text, false, None);
+        self.plugin.shared.log.recent.add_text(LogAction::Failed, text);
     }
 }
 

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::evaluator::{Evaluator, context_of};
 use crate::{
     chain::{hider::Hider, shared::Shared},
-    recent::FAILED,
+    recent::LogAction,
 };
 
 /// Limits of a page, which other passes wait for.
@@ -150,7 +150,7 @@ impl Pass {
                                 && self.is_dry_run == evaluator.entry.is_dry_run()
                         }) {
                             evaluator.entry.record(
-                                "hide",
+                                LogAction::Hide,
                                 hide.reason.clone(),
                                 &stored.event,
                                 &context_of(&stored),
@@ -161,7 +161,7 @@ impl Pass {
                 }
                 Err(cause) => {
                     evaluator.entry.record(
-                        FAILED,
+                        LogAction::Failed,
                         cause.clone(),
                         &stored.event,
                         &context_of(&stored),

@@ -9,7 +9,7 @@ use wasmtime::component::HasSelf;
 use super::{Capability, Host};
 use crate::{
     log_target::LogTarget,
-    recent::{OUTPUT, Recent},
+    recent::{LogAction, Recent},
     sanitize::one_line,
     wasm::{
         bindings::nostr_gateway::plugin::log::{self, Level},
@@ -62,7 +62,7 @@ impl PluginLog {
 
     /// Like [`Self::print`], and keeps the line for `plugin log`.
     pub fn write(&self, level: Level, message: &str) -> bool {
-        self.recent.add(OUTPUT, one_line(message, LINE_BYTES), false, None);
+        self.recent.add_text(LogAction::Output, one_line(message, LINE_BYTES));
         self.print(level, message)
     }
 

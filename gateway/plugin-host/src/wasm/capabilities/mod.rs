@@ -24,7 +24,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use nostr_gateway_pipeline::{
-    Budgets, Lookup, Owners, PUBLIC_DATA, PrivateTopics, StoreError, http::HttpClient,
+    Budgets, Lookup, Namespace, Owners, PrivateTopics, StoreError, http::HttpClient,
 };
 use nostr_gateway_protocol::PublicKey;
 use parking_lot::Mutex;
@@ -152,11 +152,11 @@ impl Shared {
     ) -> Result<Self, StoreError> {
         let has = |capability| granted.contains(&capability);
         let is_public_only = Capability::are_public_only(&granted);
-        let (mut services, mut name) = (services.clone(), manifest.id.clone());
+        let name = Namespace { plugin: &manifest.id, is_public_only }.to_string();
+        let mut services = services.clone();
         if is_public_only {
             services.lookup = Arc::new(public_lookup::PublicLookup(services.lookup));
             services.owners = Owners::default();
-            name += PUBLIC_DATA;
         }
         // A link could lead anywhere.
         let is_folder = |data: &PathBuf| {

@@ -2,6 +2,7 @@
 
 use nostr_gateway_pipeline::{
     Audience, LocalReason, LogEntry, Placement, Previous, Reach, Seq, Write, WriteOutcome,
+    origin::is_from_client,
 };
 use nostr_gateway_protocol::{Event, TopicName, kinds::TopicPart};
 use rusqlite::{Connection, params};
@@ -28,7 +29,7 @@ impl Writer<'_> {
         // A public event that came from others is not held: a client that writes it back is only copying it.
         if write.deferred.is_some()
             && (present.audience != Audience::Public
-                || event_rows::origin_of(connection, row)? == "client")
+                || is_from_client(&event_rows::origin_of(connection, row)?))
         {
             deferred_sharing::defer(connection, write)?;
         }

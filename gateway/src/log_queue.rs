@@ -1,4 +1,6 @@
 //! Writes the log of a running gateway through a bounded queue, so that a paused console blocks only its thread.
+//!
+//! When the queue is full, lines are dropped, and a later line says how many.
 
 use std::{
     io::{self, Write},
@@ -40,9 +42,9 @@ pub fn start() -> Guard {
 
 /// The queue while it runs, or else standard error. Each write must be whole lines.
 pub fn writer() -> Box<dyn Write> {
-    match QUEUE.get().filter(|_| WORKER.lock().is_some()) {
-        Some(queue) => Box::new(queue.clone()),
-        None => Box::new(io::stderr()),
+    match QUEUE.get() {
+        Some(queue) if WORKER.lock().is_some() => Box::new(queue.clone()),
+        _ => Box::new(io::stderr()),
     }
 }
 
@@ -52,13 +54,19 @@ pub fn dropped() -> u64 {
 
 /// Writes the remaining lines before the process ends, unless the console stays paused.
 pub fn finish() {
-    let (worker, (done, is_done)) = (WORKER.lock().take(), mpsc::sync_channel::<()>(0));
-    // With a full queue, the guard prints a message, which would block too.
-    let _ = tasks::thread("log", move || drop((worker, done)));
+    let worker = WORKER.lock().take();
+    let (done, is_done) = mpsc::sync_channel::<()>(0);
+    // Dropping the worker flushes the queue. It has its own thread, because with a full queue it prints a message,
+    // which would block too.
+    let _ = tasks::thread("log", move || {
+        drop(worker);
+        drop(done);
+    });
     let _ = is_done.recv_timeout(FLUSH_TIMEOUT);
 }
 
 struct Console {
+    /// The dropped lines that the log has mentioned.
     reported: u64,
 }
 
@@ -69,7 +77,8 @@ impl Write for Console {
 
     /// Called when the queue is empty.
     fn flush(&mut self) -> io::Result<()> {
-        if let lines @ 1.. = dropped() - self.reported {
+        let lines = dropped() - self.reported;
+        if lines > 0 {
             self.reported += lines;
             tracing::warn!(lines, "dropped log lines while the console was blocked");
         }

@@ -10,7 +10,7 @@ use futures_util::{
 };
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileChange, Holding, MAX_HOLDINGS, TopicFile},
+    files::{FileChange, Holding, MAX_HOLDINGS, MemberScope, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::{
@@ -81,7 +81,7 @@ impl Fetcher {
         let Files { services, catalog, .. } = &*self.files;
         catalog.lock().wanted.resume_due(Instant::now());
         for topic in services.private.names() {
-            let now = services.peers.members(&topic, false);
+            let now = services.peers.members(&topic, MemberScope::Neighbors);
             let before = self.neighbors.entry(topic.clone()).or_default();
             // The query in flight does not ask a new neighbor, so that one counts only afterwards.
             if self.query.is_some() {
@@ -154,15 +154,12 @@ impl Fetcher {
 
 impl Files {
     /// Asks members about files, until each has a source and a keeper that is still a member.
-    pub(crate) async fn ask(
-        &self,
-        Batch { topic, hashes, asks_all }: &Batch,
-    ) -> Vec<Option<Offer>> {
+    pub(crate) async fn ask(&self, Batch { topic, hashes, scope }: &Batch) -> Vec<Option<Offer>> {
         let peers = &self.services.peers;
         let rule = self.rule();
-        let neighbors = peers.members(topic, false);
+        let neighbors = peers.members(topic, MemberScope::Neighbors);
         let mut unanswered_neighbors = neighbors.len();
-        let mut answers = stream::iter(peers.members(topic, *asks_all))
+        let mut answers = stream::iter(peers.members(topic, *scope))
             .map(|peer| async move { (peer, peers.holdings(peer, topic, hashes).await) })
             .buffer_unordered(MAX_QUERIES);
         let mut offers = vec![None; hashes.len()];

@@ -5,7 +5,9 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::files::{FileChange, FileFacts, FileHash, NoteState, TopicFile};
+use nostr_gateway_pipeline::files::{
+    FileChange, FileFacts, FileHash, MemberScope, NoteState, TopicFile,
+};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::MutexGuard,
@@ -41,7 +43,7 @@ impl Files {
         let FileServices { owners, private, peers, .. } = &self.services;
         let mut members = BTreeMap::new();
         for topic in private.names().into_iter().filter(|topic| private.is_joined(topic)) {
-            let others = peers.members(&topic, true).into_iter().collect();
+            let others = peers.members(&topic, MemberScope::All).into_iter().collect();
             let has_removals = private.has_removed_members(&topic);
             members.insert(topic, Members { others, has_removals });
         }

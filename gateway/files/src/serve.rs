@@ -5,7 +5,7 @@ use std::{io::ErrorKind, time::Duration};
 use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     StoreError,
-    files::{FileFacts, FileHash, FileSource, Holding, Stored, TopicFile},
+    files::{FileFacts, FileHash, FileSource, Holding, Notes, Stored, TopicFile},
 };
 use nostr_gateway_protocol::{TopicName, hex};
 use tokio::{fs::File, time::timeout};
@@ -21,8 +21,10 @@ impl Files {
     }
 
     pub(crate) async fn has_entered(&self, file: &TopicFile) -> bool {
-        let topics = self.services.store.topics_of(file.hash, false).await;
-        topics.is_ok_and(|topics| topics.contains(&(file.topic.clone(), true)))
+        let topics = self.services.store.topics_of(file.hash, Notes::All).await;
+        topics.is_ok_and(|topics| {
+            topics.iter().any(|named| named.topic == file.topic && named.has_entered)
+        })
     }
 
     /// Opens a file without reading it. One that was deleted by hand counts as missing from now on.

@@ -8,7 +8,7 @@ use std::{
 use futures_util::{FutureExt, StreamExt, stream};
 use nostr_gateway_pipeline::{
     PeerId, StoreError,
-    files::{FileHash, Holding, MAX_HOLDINGS, TopicFile},
+    files::{FileHash, Holding, MAX_HOLDINGS, MemberScope, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use schemars::JsonSchema;
@@ -150,13 +150,15 @@ impl Files {
     }
 
     /// Asks the neighbors, or all members, about the files that depend on this gateway: its own, and orphans.
-    pub async fn copies_in_topic(&self, topic: &TopicName, asks_all: bool) -> Copies {
-        let copies = self.copies(topic, &self.dependent_files(topic), asks_all).await;
-        if copies.only_here == 0 || self.services.peers.members(topic, false).is_empty() {
+    pub async fn copies_in_topic(&self, topic: &TopicName, scope: MemberScope) -> Copies {
+        let copies = self.copies(topic, &self.dependent_files(topic), scope).await;
+        if copies.only_here == 0
+            || self.services.peers.members(topic, MemberScope::Neighbors).is_empty()
+        {
             return copies;
         }
         sleep(NEIGHBOR_DELAY).await;
-        self.copies(topic, &self.dependent_files(topic), asks_all).await
+        self.copies(topic, &self.dependent_files(topic), scope).await
     }
 
     fn dependent_files(&self, topic: &TopicName) -> Vec<Local> {
@@ -188,12 +190,12 @@ impl Files {
                 files.push(Local::of(hash, entry));
             }
         }
-        self.copies(topic, &files, false).await.only_here
+        self.copies(topic, &files, MemberScope::Neighbors).await.only_here
     }
 
-    async fn copies(&self, topic: &TopicName, files: &[Local], asks_all: bool) -> Copies {
+    async fn copies(&self, topic: &TopicName, files: &[Local], scope: MemberScope) -> Copies {
         let hashes = Vec::from_iter(files.iter().map(|file| file.hash));
-        let mut answers = stream::iter(self.services.peers.members(topic, asks_all))
+        let mut answers = stream::iter(self.services.peers.members(topic, scope))
             .map(|peer| self.all_holdings(peer, topic, &hashes).map(move |all| (peer, all)))
             .buffer_unordered(MAX_QUERIES);
         let mut only_here = BTreeSet::from_iter(&hashes);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileFacts, FileNote, NoteState, NoteTime, TopicFile, Upload},
+    files::{FileFacts, FileNote, MemberScope, NoteState, NoteTime, TopicFile, Upload},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -346,13 +346,15 @@ fn a_failed_file_pauses_ever_longer_and_a_parked_one_waits_for_room() {
     let mut wanted = Wanted::default();
     let now = Instant::now();
     wanted.insert(file.clone(), rank);
-    for (pause_s, asks_all) in [(1, false), (4, true), (16, true)] {
+    for (pause_s, scope) in
+        [(1, MemberScope::Neighbors), (4, MemberScope::All), (16, MemberScope::All)]
+    {
         wanted.fail(&file, Obstacle::Unavailable, now);
         wanted.insert(file.clone(), rank);
         wanted.resume_due(now + Duration::from_secs(pause_s - 1));
         assert!(wanted.next_batch(1).is_none());
         wanted.resume_due(now + Duration::from_secs(pause_s));
-        assert_eq!(wanted.next_batch(1).unwrap().asks_all, asks_all);
+        assert_eq!(wanted.next_batch(1).unwrap().scope, scope);
     }
     wanted.offer(&file, rank, Offer { size: 1, keeper: None, peers: Vec::new() });
     wanted.start(&wanted.best_offer().unwrap().0);

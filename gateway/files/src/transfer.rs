@@ -9,7 +9,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileChange, FileHash, TopicFile},
+    files::{FileChange, FileHash, FileResponse, MemberScope, TopicFile},
 };
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
@@ -57,7 +57,8 @@ impl Transfers {
 impl Files {
     /// Fetches a file for a client, whether or not there is room to keep it. Fails only if the cause is here.
     pub(crate) async fn fetch_now(&self, file: &TopicFile) -> Result<(), FileError> {
-        let batch = Batch { topic: file.topic.clone(), hashes: vec![file.hash], asks_all: true };
+        let batch =
+            Batch { topic: file.topic.clone(), hashes: vec![file.hash], scope: MemberScope::All };
         let Some(offer) = self.ask(&batch).await.pop().flatten() else { return Ok(()) };
         match self.transfer(file, &offer).await {
             Err(Obstacle::TooLarge) => Err(FileError::TooLarge(self.config.max_file_bytes)),
@@ -77,7 +78,7 @@ impl Files {
                 return self.settle_files(&[file.hash]).await.map_err(|_| Obstacle::Failed);
             }
         }
-        let mut others = self.services.peers.members(&file.topic, false);
+        let mut others = self.services.peers.members(&file.topic, MemberScope::Neighbors);
         others.retain(|peer| !offer.peers.contains(peer));
         let mut obstacle = Obstacle::Failed;
         for &peer in offer.peers.iter().chain(&others) {
@@ -125,7 +126,7 @@ impl Files {
         offset: u64,
     ) -> Result<(), FileError> {
         let FileServices { store, peers, .. } = &self.services;
-        let (size, source) =
+        let FileResponse { size, body: source } =
             peers.request(peer, file, offset).await.map_err(FileError::Transfer)?;
         if size > self.config.max_file_bytes {
             return Err(FileError::TooLarge(self.config.max_file_bytes));

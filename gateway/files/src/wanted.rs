@@ -13,7 +13,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileHash, TopicFile},
+    files::{FileHash, MemberScope, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::backoff::doubled;
@@ -87,8 +87,7 @@ struct Want {
 pub struct Batch {
     pub topic: TopicName,
     pub hashes: Vec<FileHash>,
-    /// Not only the neighbors.
-    pub asks_all: bool,
+    pub scope: MemberScope,
 }
 
 #[derive(Default)]
@@ -159,11 +158,14 @@ impl Wanted {
     /// The unasked file of the highest rank, with those of its topic among the next `max`.
     pub fn next_batch(&self, max: usize) -> Option<Batch> {
         let (_, first) = self.unasked.last()?;
-        let mut batch = Batch { topic: first.topic.clone(), hashes: Vec::new(), asks_all: false };
+        let mut batch =
+            Batch { topic: first.topic.clone(), hashes: Vec::new(), scope: MemberScope::Neighbors };
         for (_, file) in self.unasked.iter().rev().take(max) {
             if file.topic == batch.topic {
                 let want = &self.wants[file];
-                batch.asks_all |= want.is_awaited || want.failures >= NEIGHBOR_ATTEMPTS;
+                if want.is_awaited || want.failures >= NEIGHBOR_ATTEMPTS {
+                    batch.scope = MemberScope::All;
+                }
                 batch.hashes.push(file.hash);
             }
         }

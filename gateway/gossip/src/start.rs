@@ -118,12 +118,13 @@ impl Gossip {
             metrics: start.metrics.clone(),
         });
         let registry: Arc<TopicRegistry> = Arc::default();
-        let responder = start.queries.clone().filter(|_| start.sync.answer_neighbors);
+        let responder = if start.sync.answer_neighbors { start.queries.clone() } else { None };
         let new_responder = |store| query::Responder::new(store, registry.clone(), trust.clone());
         let new_server = |store| query::MemberServer::new(new_responder(store), stack.clone());
         let member_server = responder.clone().map(new_server);
         let responder = responder.map(new_responder);
-        let members = start.queries.clone().filter(|_| start.sync.ask_neighbors).map(|store| {
+        let store = if start.sync.ask_neighbors { start.queries.clone() } else { None };
+        let members = store.map(|store| {
             let requester = query::Requester::new(store, registry.clone(), sync_context.clone());
             query::Members::new(requester, stack.clone())
         });

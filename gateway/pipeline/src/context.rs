@@ -42,7 +42,7 @@ pub async fn is_outdated(reader: &dyn EventReader, event: &Event) -> Result<bool
 /// A stored event, without its text.
 #[derive(Debug)]
 pub struct Referenced {
-    /// Of its first log entry.
+    /// The sequence number of its first log entry.
     pub seq: Seq,
     pub id: EventId,
     pub author: PublicKey,
@@ -54,10 +54,14 @@ pub struct Referenced {
 }
 
 impl Referenced {
-    /// Whether it is public, and in one of these topics if there are any.
+    /// Whether it is public, and in one of these topics. An empty list stands for any place.
     pub fn is_public_in(&self, topics: &[TopicName]) -> bool {
+        let is_in_one = topics.iter().any(|topic| self.placement.topics.contains(topic));
+        self.is_public() && (topics.is_empty() || is_in_one)
+    }
+
+    pub fn is_public(&self) -> bool {
         self.placement.audience == Audience::Public
-            && (topics.is_empty() || topics.iter().any(|t| self.placement.topics.contains(t)))
     }
 
     /// Reads the event; `None` if it was removed since.

@@ -1,4 +1,6 @@
 //! The trait through which plugins send HTTP requests. `upstream/relays/client/http.rs` implements it.
+//!
+//! Redirects are followed here and not by the client, so that each URL passes the same check as the first one.
 
 use std::time::Duration;
 
@@ -14,9 +16,9 @@ pub struct HttpRequest {
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
     pub follows_redirects: bool,
-    /// Of the response's body.
+    /// The limit on the response's body.
     pub max_bytes: usize,
-    /// For one response. A proxy gets more time.
+    /// The time for each response, so a redirect starts it again. A proxy gets more time.
     pub timeout: Duration,
 }
 
@@ -32,7 +34,7 @@ pub struct HttpResponse {
 pub enum HttpError {
     #[error("{0}")]
     Denied(String),
-    /// With the host. Its address would tell a plugin about the local network.
+    /// Names only the host, because its address would tell a plugin about the local network.
     #[error("{0} has a private address")]
     PrivateAddress(String),
     #[error("{0}")]
@@ -73,8 +75,15 @@ pub fn parse_url(text: &str) -> Result<Url, HttpError> {
 
 impl HttpRequest {
     pub fn get(url: Url, max_bytes: usize, timeout: Duration) -> Self {
-        let (method, headers, body) = ("GET".to_owned(), Vec::new(), Vec::new());
-        Self { method, url, headers, body, follows_redirects: true, max_bytes, timeout }
+        Self {
+            method: "GET".to_owned(),
+            url,
+            headers: Vec::new(),
+            body: Vec::new(),
+            follows_redirects: true,
+            max_bytes,
+            timeout,
+        }
     }
 
     /// Sends the request. `permit` decides about its URL, and about that of each redirect.
@@ -87,23 +96,32 @@ impl HttpRequest {
         permit: impl Fn(&Url) -> Result<Addresses, HttpError>,
     ) -> Result<HttpResponse, HttpError> {
         for _ in 0..=MAX_REDIRECTS {
-            let response = client.send(&self, permit(&self.url)?).await?;
-            let follows = self.follows_redirects
-                && self.method == "GET"
-                && matches!(response.status, 301..=303 | 307 | 308);
-            let location = response.headers.iter().find(|(name, _)| follows && name == "location");
-            let Some(Ok(next)) = location.map(|(_, to)| self.url.join(to)) else {
+            let addresses = permit(&self.url)?;
+            let response = client.send(&self, addresses).await?;
+            let Some(next) = self.redirect_in(&response) else {
                 return Ok(response);
             };
             if self.url.scheme() == "https" && next.scheme() != "https" {
                 return Err(HttpError::Denied("a redirect leads away from https://".to_owned()));
             }
             if next.origin() != self.url.origin() {
-                (self.headers, self.body) = Default::default();
+                // They may contain credentials for the first server.
+                self.headers.clear();
+                self.body.clear();
             }
             self.url = parse_url(next.as_str())?;
         }
         Err(HttpError::Failed(format!("more than {MAX_REDIRECTS} redirects")))
+    }
+
+    /// The URL to request next, if the response is a redirect that this request follows.
+    fn redirect_in(&self, response: &HttpResponse) -> Option<Url> {
+        let is_redirect = matches!(response.status, 301..=303 | 307 | 308);
+        if !is_redirect || !self.follows_redirects || self.method != "GET" {
+            return None;
+        }
+        let (_, location) = response.headers.iter().find(|(name, _)| name == "location")?;
+        self.url.join(location).ok()
     }
 }
 

@@ -1,5 +1,8 @@
-//! Ends refusals with their causes. Plugins request retries here, the store releases the refused events, and
-//! gossip learns here what to fetch again.
+//! Has refused events fetched again when the cause of their refusal has ended.
+//!
+//! The store records a refused event as discarded, so that it is not fetched again and again. Ending that is called
+//! releasing it. [`Retries`] connects the parts: plugins request retries, the store releases the events, and gossip
+//! and streams learn what to fetch.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -16,7 +19,7 @@ use tokio::sync::{broadcast, watch};
 
 use crate::{DiscardReason, updates::prefix};
 
-/// Pending requests. Further ones are dropped, and their events wait for their pause.
+/// The limit on pending requests. Further ones are dropped, and their events are retried when their backoff ends.
 const MAX_REQUESTS: usize = 64;
 /// A receiver that lags more must assume that everything was released.
 const MAX_RELEASES: usize = 256;
@@ -113,6 +116,7 @@ impl Retries {
         self.released.subscribe()
     }
 
+    /// Tells the receivers of [`Self::released`].
     pub fn publish(&self, released: Released) {
         if !released.topics.is_empty() || !released.authors.is_empty() {
             // Fails only without receivers.
@@ -138,9 +142,11 @@ impl Retries {
     /// Decides about a stream's event that a job refuses after waiting for this span of Unix seconds.
     pub fn stream_retry(&self, origin: &str, waited: Range<u64>, prefix: Prefix) -> StreamRetry {
         let fetched_until = self.profiles_fetched_until.lock().get(origin).copied().unwrap_or(0);
+        let is_profile_overdue =
+            fetched_until <= waited.start && waited.end > waited.start + PROFILE_REQUEST_S;
         if matches!(prefix, Prefix::Error | Prefix::RateLimited) {
             StreamRetry::AfterBackoff
-        } else if fetched_until <= waited.start && waited.end > waited.start + PROFILE_REQUEST_S {
+        } else if is_profile_overdue {
             StreamRetry::WhenRelayAnswers
         } else {
             StreamRetry::OnRequest

@@ -19,6 +19,7 @@ pub struct Subject {
     pub events: Events,
 }
 
+/// Which events of the author are meant: one, all versions of an address, or all.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Events {
     Id(u64),
@@ -29,13 +30,30 @@ pub enum Events {
 impl Events {
     /// `None` if the identifier is too long to be sent.
     fn address(kind: u16, identifier: &str) -> Option<Self> {
-        (identifier.len() <= MAX_IDENTIFIER_BYTES)
-            .then(|| Self::Address { kind, identifier: identifier.to_owned() })
+        if identifier.len() > MAX_IDENTIFIER_BYTES {
+            return None;
+        }
+        Some(Self::Address { kind, identifier: identifier.to_owned() })
+    }
+
+    /// Parses the `KIND:AUTHOR:IDENTIFIER` of an `a` tag. `None` if it names another author.
+    fn in_tag(value: &str, author: &PublicKey) -> Option<Self> {
+        let mut parts = value.splitn(3, ':');
+        let kind = parts.next()?.parse().ok()?;
+        if PublicKey::parse(parts.next()?)? != *author {
+            return None;
+        }
+        Self::address(kind, parts.next().unwrap_or_default())
     }
 }
 
-/// Orders versions as NIP-01 does: `created_at`, and the complement of the id's prefix.
-pub type Rank = (u64, u64);
+/// Orders versions as NIP-01 does: the newer one wins, and within a second the one with the lower id.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    pub created_at: u64,
+    /// The complement of the id's prefix, so that a lower id has a higher rank.
+    pub inverted_id: u64,
+}
 
 /// The events of the subject that have a lower rank are obsolete.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,25 +66,27 @@ impl Update {
     /// What an event makes obsolete.
     pub fn all_of(event: &Event) -> Vec<Self> {
         let author = prefix(&event.pubkey.0);
-        let until = |at, events| Self { subject: Subject { author, events }, rank: (at, u64::MAX) };
+        let created_at = event.created_at;
+        // Makes these events obsolete up to and including a second.
+        let until = |created_at, events| Self {
+            subject: Subject { author, events },
+            rank: Rank { created_at, inverted_id: u64::MAX },
+        };
         match event.kind {
-            kinds::VANISH => vec![until(event.created_at, Events::All)],
+            kinds::VANISH => vec![until(created_at, Events::All)],
             kinds::DELETION => {
                 let ids = event.tag_values("e").filter_map(EventId::parse);
-                let addresses = event.tag_values("a").filter_map(|text| {
-                    let mut parts = text.splitn(3, ':');
-                    let kind = parts.next()?.parse().ok()?;
-                    PublicKey::parse(parts.next()?).filter(|key| *key == event.pubkey)?;
-                    Events::address(kind, parts.next().unwrap_or_default())
-                });
-                ids.map(|id| until(u64::MAX, Events::Id(prefix(&id.0))))
-                    .chain(addresses.map(|address| until(event.created_at, address)))
-                    .collect()
+                let by_id = ids.map(|id| until(u64::MAX, Events::Id(prefix(&id.0))));
+                let addresses =
+                    event.tag_values("a").filter_map(|value| Events::in_tag(value, &event.pubkey));
+                let by_address = addresses.map(|address| until(created_at, address));
+                by_id.chain(by_address).collect()
             }
             kind => {
-                let (id, created_at) = (prefix(&event.id.0), event.created_at);
                 let identifier = event.identifier().map(str::to_owned);
-                Vec::from_iter(Header { id, author, kind, created_at, identifier }.as_version())
+                let header =
+                    Header { id: prefix(&event.id.0), author, kind, created_at, identifier };
+                Vec::from_iter(header.as_version())
             }
         }
     }
@@ -84,17 +104,19 @@ pub struct Header {
 
 impl Header {
     pub const fn rank(&self) -> Rank {
-        (self.created_at, !self.id)
+        Rank { created_at: self.created_at, inverted_id: !self.id }
     }
 
     /// The subjects that include this event.
     pub fn subjects(&self) -> impl Iterator<Item = Subject> {
-        // Requests cannot be deleted by id, and one to vanish outlives itself.
-        let is_request = matches!(self.kind, kinds::DELETION | kinds::VANISH);
-        let id = (!is_request).then_some(Events::Id(self.id));
-        let all = (self.kind != kinds::VANISH).then_some(Events::All);
-        let events = [id, self.address(), all].into_iter().flatten();
-        events.map(|events| Subject { author: self.author, events })
+        let events = match self.kind {
+            // It must outlive the events that it removes.
+            kinds::VANISH => [None, None, None],
+            // A deletion request cannot be deleted (NIP-09).
+            kinds::DELETION => [None, None, Some(Events::All)],
+            _ => [Some(Events::Id(self.id)), self.address(), Some(Events::All)],
+        };
+        events.into_iter().flatten().map(|events| Subject { author: self.author, events })
     }
 
     pub fn is_obsolete_by(&self, update: &Update) -> bool {
@@ -112,14 +134,14 @@ impl Header {
     }
 }
 
-/// The events whose updates a neighbor gets.
+/// The events whose updates a neighbor gets: the public ones in `topics`, except those that reconciliation brings it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UpdateScope {
-    /// The public events in these topics, except those that reconciliation brings:
+    /// The public topics of this gateway.
     pub topics: Vec<TopicName>,
-    /// the ones in the topics of the neighbor,
+    /// The topics that the neighbor reconciles with this gateway.
     pub shared: Vec<TopicName>,
-    /// from this `created_at` on.
+    /// The `created_at` from which on it reconciles them.
     pub since: u64,
 }
 
@@ -128,24 +150,36 @@ pub struct UpdateScope {
 #[derive(Debug, Clone, Default)]
 pub struct UpdateFeed {
     pub scope: UpdateScope,
-    /// Kind, `created_at` and row of the last stored event that was read.
-    pub position: [i64; 3],
+    /// The last stored event that was read.
+    pub position: FeedPosition,
     /// The event log is listed up to here; `None` before the first page.
     pub cursor: Option<Seq>,
     /// A further page would continue this one.
     pub has_more: bool,
 }
 
+/// A place in the store's index of events by kind.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FeedPosition {
+    pub kind: i64,
+    pub created_at: i64,
+    pub row: i64,
+}
+
+impl FeedPosition {
+    pub const fn before_kind(kind: i64) -> Self {
+        Self { kind, created_at: 0, row: 0 }
+    }
+}
+
 impl UpdateFeed {
     /// Lists the stored events again if the new scope includes more of them.
     pub fn set_scope(&mut self, scope: UpdateScope) {
-        let has_all =
-            |one: &[TopicName], other: &[TopicName]| other.iter().all(|t| one.contains(t));
-        if scope.since > self.scope.since
-            || !has_all(&self.scope.topics, &scope.topics)
-            || !has_all(&scope.shared, &self.scope.shared)
-        {
-            self.position = [0; 3];
+        let has_new_topic = scope.topics.iter().any(|topic| !self.scope.topics.contains(topic));
+        let reconciles_less = scope.since > self.scope.since
+            || self.scope.shared.iter().any(|topic| !scope.shared.contains(topic));
+        if has_new_topic || reconciles_less {
+            self.position = FeedPosition::default();
         }
         self.scope = scope;
     }

@@ -1,4 +1,7 @@
 //! The queued jobs of one plugin. Those that events wait for are also in the store, with these events.
+//!
+//! A job is a text that the plugin chooses, such as an author's key. Equal texts are one job, which never runs twice
+//! at the same time.
 
 use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
@@ -8,18 +11,18 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::{sanitize::one_line, shadow_waits::ShadowWaits};
 
-/// Events in flight can exceed it by one job each.
+/// The limit on queued jobs. Events in flight can exceed it by one job each.
 const MAX_JOBS: usize = 4_000;
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
-/// Jobs that the gateway's rate limit has kept back spread their next runs over this time for each queued job, so
-/// that one is usually there when the limit allows a request.
+/// Rate-limited jobs run again at a random time, within this time multiplied by the number of queued jobs. They then
+/// come back about as fast as the limit allows requests, and not all at once.
 const SPREAD_PER_JOB: Duration = Duration::from_millis(500);
 const MAX_SPREAD: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub struct JobQueue {
-    /// Under which the plugin stores its data.
+    /// The plugin's [`Namespace`](nostr_gateway_pipeline::Namespace).
     pub name: String,
     jobs: Mutex<HashMap<String, Job>>,
     changed: Notify,
@@ -31,6 +34,7 @@ pub struct JobQueue {
 pub enum RunEnd {
     /// No event waits for the job.
     Done,
+    /// Events still wait for it.
     Undecided,
     /// Events wait, because the gateway's own rate limit has kept a request back.
     RateLimited,
@@ -38,7 +42,7 @@ pub enum RunEnd {
 
 #[derive(Debug, Default)]
 struct Job {
-    /// Of its next run.
+    /// The time of its next run. `None` while it runs, unless it was queued again.
     due: Option<Instant>,
     is_running: bool,
     /// The backoff grows with this time, and not with the runs, because each new event starts one.
@@ -65,13 +69,16 @@ impl JobQueue {
     /// `None` if the queue is full.
     pub fn reserve(self: &Arc<Self>, job: String) -> Option<AwaitedJob> {
         let jobs = self.jobs.lock();
-        (jobs.len() < MAX_JOBS || jobs.contains_key(&job))
-            .then(|| AwaitedJob { queue: Arc::clone(self), job })
+        if jobs.len() >= MAX_JOBS && !jobs.contains_key(&job) {
+            return None;
+        }
+        Some(AwaitedJob { queue: Arc::clone(self), job })
     }
 
     /// Makes a job due. If it is running, it runs again afterwards.
     pub fn push(&self, job: String) {
-        let (mut jobs, now) = (self.jobs.lock(), Instant::now());
+        let mut jobs = self.jobs.lock();
+        let now = Instant::now();
         let due = jobs.entry(job).or_default().due.get_or_insert(now);
         *due = now.min(*due);
         self.changed.notify_one();
@@ -87,15 +94,13 @@ impl JobQueue {
     /// If none is due, with the time at which one will be.
     pub fn take(&self) -> Result<String, Option<Instant>> {
         let mut jobs = self.jobs.lock();
-        let (name, job) = jobs
-            .iter_mut()
-            .filter(|(_, job)| !job.is_running)
-            .min_by_key(|(_, job)| job.due)
-            .ok_or(None)?;
+        let pending = jobs.iter_mut().filter(|(_, job)| !job.is_running);
+        let Some((name, job)) = pending.min_by_key(|(_, job)| job.due) else { return Err(None) };
         if job.due > Some(Instant::now()) {
             return Err(job.due);
         }
-        (job.due, job.is_running) = (None, true);
+        job.due = None;
+        job.is_running = true;
         Ok(name.clone())
     }
 
@@ -113,18 +118,22 @@ impl JobQueue {
     /// Ends a run. If events still wait for the job, it runs again after a pause.
     pub fn finish(&self, name: &str, end: RunEnd) {
         let mut jobs = self.jobs.lock();
-        let Some(Job { due, undecided_since, .. }) = jobs.remove(name) else { return };
-        let (pause, undecided_since) = match end {
-            RunEnd::Done => (None, None),
+        let Some(Job { due, mut undecided_since, .. }) = jobs.remove(name) else { return };
+        let pause = match end {
+            RunEnd::Done => {
+                undecided_since = None;
+                None
+            }
             RunEnd::Undecided => {
-                let since = undecided_since.unwrap_or_else(Instant::now);
-                (Some(with_jitter(MAX_PAUSE.min(FIRST_PAUSE + since.elapsed()))), Some(since))
+                let undecided_for = undecided_since.get_or_insert_with(Instant::now).elapsed();
+                Some(with_jitter(MAX_PAUSE.min(FIRST_PAUSE + undecided_for)))
             }
             RunEnd::RateLimited => {
                 let spread = (SPREAD_PER_JOB * jobs.len() as u32).min(MAX_SPREAD);
-                (Some(FIRST_PAUSE + spread.mul_f64(rand::random())), undecided_since)
+                Some(FIRST_PAUSE + spread.mul_f64(rand::random()))
             }
         };
+        // A job that was queued again during its run gets no pause.
         let due = due.or(pause.map(|pause| Instant::now() + pause));
         if due.is_some() {
             jobs.insert(name.to_owned(), Job { due, is_running: false, undecided_since });

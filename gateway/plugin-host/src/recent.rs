@@ -205,21 +205,30 @@ impl Recent {
     }
 }
 
+/// Describes how an event has arrived, in the format of `plugin test`.
 fn arrival(Context { direction, origin, topics, received_at }: &Context<'_>) -> Value {
     let from = match (direction, origin) {
         (Direction::ToUpstream(stream), _) => *stream,
         (_, Origin::Upstream { stream, .. }) => &**stream,
         _ => origin.topic().map_or("", |topic| topic.as_str()),
     };
-    let mut case = json!({ "direction": Way::from(*direction), "origin": OriginKind::from(*origin), "from": from, "topics": topics, "at": received_at });
+    let mut case = json!({
+        "direction": Way::from(*direction),
+        "origin": OriginKind::from(*origin),
+        "from": from,
+        "topics": topics,
+        "at": received_at,
+    });
     if let Origin::Client { address, viewer, .. } = origin {
-        (case["address"], case["authenticated"]) = (json!(address), json!(viewer.keys()));
-        let headers = viewer
-            .headers()
-            .into_iter()
-            .flat_map(|of| [("client_origin", &of.origin), ("user_agent", &of.user_agent)]);
-        for (name, value) in headers.filter(|(_, value)| value.is_some()) {
-            case[name] = json!(value);
+        case["address"] = json!(address);
+        case["authenticated"] = json!(viewer.keys());
+        if let Some(headers) = viewer.headers() {
+            if let Some(origin) = &headers.origin {
+                case["client_origin"] = json!(origin);
+            }
+            if let Some(user_agent) = &headers.user_agent {
+                case["user_agent"] = json!(user_agent);
+            }
         }
     }
     case

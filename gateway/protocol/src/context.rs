@@ -24,16 +24,20 @@ pub const ANSWER_KINDS: [u16; 8] = [1, 5, 6, 7, 16, 1_111, REPORT, 9_735];
 pub const MENTION_KINDS: [u16; 8] = [1, 6, 7, 16, 1_111, 9_735, 9_802, 30_023];
 /// Answers of one kind that count as the context of one event.
 pub const MAX_ANSWERS: usize = 500;
-/// Events that one event answers, and as many that it quotes.
+/// The limit on the events that one event answers, and separately on those that it quotes.
 const MAX_TARGETS: usize = 20;
 /// Longer `d` tags do not fit into a request to a neighbor.
 pub const MAX_IDENTIFIER_BYTES: usize = 255;
+const NOTE: u16 = 1;
+const COMMENT: u16 = 1_111;
 const REPORT: u16 = 1_984;
 
 /// A part of an event's context.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Want {
+    /// The event itself.
     Event(Reference),
+    /// The events that answer it.
     Answers(Reference),
 }
 
@@ -44,13 +48,16 @@ impl Want {
             return Vec::new();
         }
         let earlier = profile(event.pubkey).into_iter().chain(answered(event)).chain(quoted(event));
+        let mut wants = Vec::from_iter(earlier.map(Self::Event));
         // Reactions, reposts, reports and zap receipts get no answers.
         let is_final = ANSWER_KINDS.contains(&event.kind) && !REPLY_KINDS.contains(&event.kind);
-        let answers = names(event).filter(|_| !is_final).map(Self::Answers);
-        earlier.map(Self::Event).chain(answers).collect()
+        if !is_final {
+            wants.extend(names(event).map(Self::Answers));
+        }
+        wants
     }
 
-    /// The parts that this event belongs to.
+    /// The wants that this event satisfies: those for itself, and those for the answers to its targets.
     pub fn met_by(event: &Event) -> impl Iterator<Item = Self> + use<> {
         names(event).map(Self::Event).chain(answered(event).into_iter().map(Self::Answers))
     }
@@ -85,7 +92,8 @@ pub fn profile(author: PublicKey) -> [Reference; 2] {
 
 /// The id of an event, and its address if it has one.
 pub fn names(event: &Event) -> impl Iterator<Item = Reference> + use<> {
-    let (kind, author) = (event.kind, event.pubkey);
+    let kind = event.kind;
+    let author = event.pubkey;
     let address = event.identifier().map(|name| Address { kind, author, identifier: name.into() });
     [Reference::Id(event.id)].into_iter().chain(address.map(Reference::Address).filter(is_valid))
 }
@@ -99,15 +107,16 @@ pub fn answered(event: &Event) -> BTreeSet<Reference> {
 pub fn tagged_targets(event: &Event) -> BTreeSet<Reference> {
     let mut tags = Vec::new();
     for tag in &event.tags {
+        let [name, value, ..] = tag.as_slice() else { continue };
         let marker = tag.get(3).map(String::as_str);
-        if let [name, value, ..] = tag.as_slice()
-            && matches!(name.as_str(), "e" | "E" | "a" | "A")
-            && (marker != Some("mention") || event.kind != 1)
-        {
-            tags.push((!matches!(marker, Some("root" | "reply")), value));
+        let is_quote = event.kind == NOTE && marker == Some("mention");
+        if matches!(name.as_str(), "e" | "E" | "a" | "A") && !is_quote {
+            let is_unmarked = !matches!(marker, Some("root" | "reply"));
+            tags.push((is_unmarked, value));
         }
     }
     if tags.len() > MAX_TARGETS {
+        // Moves the marked tags to the front, and drops the middle.
         tags.sort_by_key(|(is_unmarked, _)| *is_unmarked);
         tags.drain(MAX_TARGETS / 2..tags.len() - MAX_TARGETS / 2);
     }
@@ -116,11 +125,14 @@ pub fn tagged_targets(event: &Event) -> BTreeSet<Reference> {
 
 /// The person that a report is about, if it names no event (NIP-56).
 pub fn reported_author(event: &Event) -> Option<PublicKey> {
-    let is_about_person = event.kind == REPORT && answered(event).is_empty();
-    is_about_person.then(|| event.tag_values("p").find_map(PublicKey::parse)).flatten()
+    if event.kind != REPORT || !answered(event).is_empty() {
+        return None;
+    }
+    event.tag_values("p").find_map(PublicKey::parse)
 }
 
-/// The events that an event names in other ways. Hexadecimal words are left out: most are hashes of files.
+/// The events that an event names in tags, or in its text as `note1…`, `nevent1…` or `naddr1…`. Hexadecimal words
+/// are left out, because most are hashes of files.
 fn quoted(event: &Event) -> impl Iterator<Item = Reference> {
     let words = references::words(event).filter(|word| word.starts_with(['n', 'N']));
     let names = words.chain(references::tagged(event));
@@ -143,43 +155,52 @@ pub(crate) fn is_valid(reference: &Reference) -> bool {
 
 /// Filters for these parts. They may match further events, so check with [`Want::met_by`].
 pub fn filters(wants: &[Want]) -> Vec<Filter> {
-    let (mut ids, mut addresses, mut targets) = (vec![], [vec![], vec![]], [vec![], vec![]]);
+    let mut ids = Vec::new();
+    let mut with_identifier = Vec::new();
+    let mut without_identifier = Vec::new();
+    let mut answered_ids = Vec::new();
+    let mut answered_addresses = Vec::new();
     for want in wants {
         match want {
             Want::Event(Reference::Id(id)) => ids.push(*id),
-            Want::Event(Reference::Address(at)) => {
-                addresses[usize::from(at.identifier.is_empty())].push(at);
+            Want::Event(Reference::Address(at)) if at.identifier.is_empty() => {
+                without_identifier.push(at)
             }
-            Want::Answers(Reference::Id(id)) => targets[0].push(id.to_string()),
-            Want::Answers(Reference::Address(at)) => targets[1].push(at.to_string()),
+            Want::Event(Reference::Address(at)) => with_identifier.push(at),
+            Want::Answers(Reference::Id(id)) => answered_ids.push(id.to_string()),
+            Want::Answers(Reference::Address(at)) => answered_addresses.push(at.to_string()),
         }
     }
-    let mut filters = vec![Filter { ids: Some(sorted(ids)), ..Filter::default() }];
-    for addresses in addresses {
-        let names = sorted(addresses.iter().map(|at| at.identifier.clone()));
-        filters.push(Filter {
-            kinds: Some(sorted(addresses.iter().map(|at| at.kind))),
-            authors: Some(sorted(addresses.iter().map(|at| at.author))),
-            tags: Vec::from_iter((names != [""]).then_some((b'd', names))),
-            ..Filter::default()
-        });
-    }
-    filters
-        .extend([b'e', b'a'].into_iter().zip(targets).flat_map(|(tag, all)| answers_by(tag, all)));
+    let identifiers = sorted(with_identifier.iter().map(|at| at.identifier.clone()));
+    let mut filters = vec![
+        Filter { ids: Some(sorted(ids)), ..Filter::default() },
+        Filter { tags: vec![(b'd', identifiers)], ..by_kind_and_author(&with_identifier) },
+        // These events need not have a `d` tag.
+        by_kind_and_author(&without_identifier),
+    ];
+    filters.extend(answers_by(b'e', answered_ids));
+    filters.extend(answers_by(b'a', answered_addresses));
     filters.retain(|filter| !filter.matches_nothing());
     filters
+}
+
+fn by_kind_and_author(addresses: &[&Address]) -> Filter {
+    Filter {
+        kinds: Some(sorted(addresses.iter().map(|at| at.kind))),
+        authors: Some(sorted(addresses.iter().map(|at| at.author))),
+        ..Filter::default()
+    }
 }
 
 /// Filters for the answers with such a tag. Comments name their root in upper case (NIP-22).
 pub fn answers_by(letter: u8, values: Vec<String>) -> [Filter; 2] {
     let values = sorted(values);
-    [(letter, &ANSWER_KINDS[..]), (letter.to_ascii_uppercase(), &[1_111])].map(|(letter, kinds)| {
-        Filter {
-            kinds: Some(kinds.into()),
-            tags: vec![(letter, values.clone())],
-            ..Filter::default()
-        }
-    })
+    let filter = |letter, kinds: &[u16]| Filter {
+        kinds: Some(kinds.into()),
+        tags: vec![(letter, values.clone())],
+        ..Filter::default()
+    };
+    [filter(letter, &ANSWER_KINDS), filter(letter.to_ascii_uppercase(), &[COMMENT])]
 }
 
 fn sorted<T: Ord>(values: impl IntoIterator<Item = T>) -> Vec<T> {

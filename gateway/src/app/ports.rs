@@ -23,8 +23,8 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// Binds all ports that were not handed over. The gateway can run without any but those of `relay.listen`
-    /// and `relay.proxy_listen`.
+    /// Binds all ports that were not handed over by the service manager. Only `relay.listen` and `relay.proxy_listen`
+    /// must succeed. `port` is the relay's port before the gateway restarted itself.
     pub async fn bind(
         config: &Config,
         data_dir: &Path,
@@ -32,7 +32,8 @@ impl Ports {
         handover: &mut Handover,
     ) -> anyhow::Result<Self> {
         let mut listeners = RelaySockets::plan(&config.relay.listen);
-        listeners.push((config.admin.listen, false));
+        let only_ipv6 = false;
+        listeners.push((config.admin.listen, only_ipv6));
         listeners.extend(TlsPort::plan(&config.tls));
         let proxy = relay::config::OneOrMany::Many(config.relay.proxy_listen.clone());
         listeners.extend(RelaySockets::plan(&proxy));

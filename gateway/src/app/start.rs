@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     commands::{Gateway, Running},
-    config::{Config, Sources},
+    config::{Config, SetBy, Sources},
     data_dir::DataDir,
     gossip::{self, Gossip, StartGossip, VisitRules},
     metrics::Metrics,
@@ -105,7 +105,11 @@ impl App {
             problems: problems.clone(),
             counted: Default::default(),
         });
-        let page = config.relay.page.then(|| startup.start_page(gateway.clone(), sessions));
+        let page = if config.relay.page {
+            Some(startup.start_page(gateway.clone(), sessions))
+        } else {
+            None
+        };
         startup.start_admin(ports.admin.ok(), gateway, problems.clone(), &gossip, &streams);
 
         let services = RelayServices {
@@ -125,11 +129,10 @@ impl App {
             relay,
         };
         let health_problem = move || problems.outage().map(|outage| outage.to_string());
+        startup.clients.spawn("listener", listener.run(startup.clients.clone()));
+        let GatewayCore { plugins, ingest, store, .. } = &startup.local;
+        startup.spawn_until_stop("plugins", plugins.run_background(ingest.clone(), store.clone()));
         let Startup { local, clients, upstreams, background, .. } = startup;
-        clients.spawn("listener", listener.run(clients.clone()));
-        let work = local.plugins.run_background(local.ingest.clone(), local.store.clone());
-        let work = upstreams.token().clone().run_until_cancelled_owned(work);
-        upstreams.spawn("plugins", async { work.await.unwrap_or_default() });
         let serving = format!("listening on ws://{}", banner.relay);
         clients.spawn(
             "service",
@@ -162,6 +165,7 @@ struct Startup<'a> {
     connections: ClientConnections,
     moderator: Arc<Moderator>,
     tunnel_warning: Arc<OnceLock<&'static str>>,
+    /// Three groups of tasks, which the shutdown stops one after another.
     clients: Tasks,
     upstreams: Tasks,
     background: Tasks,
@@ -177,7 +181,9 @@ impl<'a> Startup<'a> {
     ) -> anyhow::Result<Self> {
         let secrets = secrets::open(&config.secrets, data_dir.path()).await?;
         let local = GatewayCore::start(config, data_dir, own_urls.clone(), metrics.clone()).await?;
-        let (clients, upstreams, background) = (Tasks::new(), Tasks::new(), Tasks::new());
+        let clients = Tasks::new();
+        let upstreams = Tasks::new();
+        let background = Tasks::new();
         let connections = ClientConnections::default();
         let moderator = local.moderator(config, connections.clone(), Some(clients.clone()));
         Ok(Self {
@@ -210,13 +216,8 @@ impl<'a> Startup<'a> {
         let Self { config, metrics, secrets, .. } = self;
         let GatewayCore { store, plugins, ingest, joined, private, .. } = &self.local;
         let limits = Limits::from(&config.limits);
-        let is_roster_age_set = config.sync.max_roster_age_s
-            != Config::default().sync.max_roster_age_s
-            || crate::config::load(sources).is_ok_and(|loaded| {
-                *loaded.provenance.of("sync.max_roster_age_s") != crate::config::SetBy::Default
-            });
         let gossip = Gossip::start(StartGossip {
-            is_roster_age_set,
+            is_roster_age_set: is_roster_age_set(config, sources),
             endpoint: &config.endpoint,
             discovery: &config.discovery,
             sync: &config.sync,
@@ -348,7 +349,7 @@ impl<'a> Startup<'a> {
         let first_address = *ports.relay.addresses.first().context("relay.listen is empty")?;
         Ok(Banner {
             relay: first_address,
-            page: config.relay.page.then(|| crate::page::url(first_address)),
+            page: if config.relay.page { Some(crate::page::url(first_address)) } else { None },
             further: ports.relay.addresses.iter().skip(1).copied().collect(),
             tls: ports.tls_addresses.clone(),
             proxy: ports.proxy.addresses.clone(),
@@ -401,4 +402,13 @@ impl<'a> Startup<'a> {
             Gateway::new(self.data_dir.to_owned(), self.local.clone(), self.moderator.clone());
         Arc::new(Gateway { secrets: Some(self.secrets.clone()), running: Some(running), ..gateway })
     }
+}
+
+/// Whether the operator has set `sync.max_roster_age_s`, even if to its default value.
+fn is_roster_age_set(config: &Config, sources: &Sources) -> bool {
+    if config.sync.max_roster_age_s != Config::default().sync.max_roster_age_s {
+        return true;
+    }
+    let Ok(loaded) = crate::config::load(sources) else { return false };
+    *loaded.provenance.of("sync.max_roster_age_s") != SetBy::Default
 }

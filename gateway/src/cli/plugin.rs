@@ -22,7 +22,7 @@ use crate::{
     audit::{Actor, Audit},
     commands::plugin::{
         PluginForget, PluginLift, PluginList, PluginLog, PluginRescan, PluginShow, Plugins,
-        details, requirements, state, table_of,
+        choices::VersionChange, details, requirements, state, table_of,
     },
     permissions::Trust,
     plugins::{
@@ -167,11 +167,11 @@ pub(super) fn run(command: PluginCommand, global: &GlobalArgs) -> Outcome {
         PluginCommand::Show(Plugin { id, output }) => (dirs()?.show(&id), output),
         PluginCommand::Add(args) => (dirs()?.add(&args, global), args.output),
         PluginCommand::Update { id: Some(id), output } => {
-            (dirs()?.change_version(&id, true), output)
+            (dirs()?.change_version(&id, VersionChange::Update), output)
         }
         PluginCommand::Update { id: None, output } => (dirs()?.update_all(), output),
         PluginCommand::Rollback(Plugin { id, output }) => {
-            (dirs()?.change_version(&id, false), output)
+            (dirs()?.change_version(&id, VersionChange::Rollback), output)
         }
         PluginCommand::Set(args) => return settings::choose(&args, &dirs()?),
         PluginCommand::Log { command, events: false, output } => {

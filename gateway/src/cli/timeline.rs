@@ -35,7 +35,8 @@ pub fn run(command: TimelineCommand, global: &GlobalArgs) -> Outcome {
         TimelineCommand::On(args) => turn_on(&args.command, args.output, global),
         TimelineCommand::Status(output) => show(&TimelineStatus {}, output, global),
         TimelineCommand::Off(output) => {
-            let (editor, command) = (ConfigEditor::open(global)?, TimelineOff {});
+            let editor = ConfigEditor::open(global)?;
+            let command = TimelineOff {};
             let reply = TimelineOff::edit(&editor.sources, editor.is_live)?;
             editor.apply(command.audit(Some(&reply)))?;
             print_reply(&command, &reply, output)
@@ -47,7 +48,7 @@ fn turn_on(command: &TimelineOn, output: Output, global: &GlobalArgs) -> Outcome
     let editor = ConfigEditor::open(global)?;
     // Fails before anything is changed if no gateway runs, or an older one.
     editor.session.ask(&TimelineStatus {})?;
-    // Relay lists can lead anywhere.
+    // Relay lists can lead anywhere, so this URL stands for any relay.
     super::proxy::require_same("wss://relay.invalid", &editor.session, global)?;
     let reply = command.edit(&editor.sources, editor.is_live)?;
     editor.session.ask(&OwnerAdd { key: command.key })?;
@@ -57,7 +58,8 @@ fn turn_on(command: &TimelineOn, output: Output, global: &GlobalArgs) -> Outcome
     if output.json || !std::io::stderr().is_terminal() {
         return Ok(());
     }
-    let mut bar = Bar::counting("fetching events", true);
+    let is_shown = true;
+    let mut bar = Bar::counting("fetching events", is_shown);
     loop {
         sleep(PROGRESS_INTERVAL);
         let timeline = editor.session.ask(&TimelineStatus {})?;

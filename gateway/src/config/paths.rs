@@ -1,4 +1,5 @@
-//! The settings that name files. A gateway that starts at login has another working directory.
+//! Makes the settings that name files independent of the working directory. A gateway that starts at login has
+//! another one than the shell in which it was configured.
 
 use std::path::{Path, PathBuf, absolute};
 
@@ -18,7 +19,8 @@ fn all(config: &mut Config) -> [(&'static str, &mut PathBuf); 7] {
     ]
 }
 
-/// Takes the relative paths in the `file` from its folder, unless they exist in the working directory.
+/// Reads the relative paths in the configuration `file` as relative to its folder. A path that exists in the working
+/// directory stays, because earlier releases looked there.
 pub(super) fn resolve(config: &mut Config, provenance: &Provenance, file: &Path) {
     for (key, path) in all(config) {
         if matches!(provenance.of(key), SetBy::File { .. })
@@ -30,13 +32,17 @@ pub(super) fn resolve(config: &mut Config, provenance: &Provenance, file: &Path)
     }
 }
 
-/// The value that `config set` saves.
+/// The value that `config set` saves. A path becomes absolute.
 pub(super) fn to_save(key: &str, value: Value) -> Value {
     let is_path = all(&mut Config::default()).iter().any(|(name, _)| *name == key);
-    let path = value.as_str().filter(|_| is_path).and_then(|path| match path.strip_prefix("~/") {
-        Some(rest) => Some(std::env::home_dir()?.join(rest)),
-        None => absolute(path).ok(),
-    });
+    if !is_path {
+        return value;
+    }
+    let Some(text) = value.as_str() else { return value };
+    let path = match text.strip_prefix("~/") {
+        Some(rest) => std::env::home_dir().map(|home| home.join(rest)),
+        None => absolute(text).ok(),
+    };
     path.as_deref().and_then(Path::to_str).map_or(value, Value::from)
 }
 

@@ -1,4 +1,6 @@
 //! Adds an author's public profile and relay list to the topics that their client posts in.
+//!
+//! Clients publish a profile once, perhaps before a topic was joined. Its members would then see notes without a name.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -13,7 +15,8 @@ use crate::{
 
 impl OwnerService {
     pub(super) async fn profile_loop(self: Arc<Self>) {
-        let (mut log, token) = (LogTail::new(&*self.setup.store), self.setup.tasks.token());
+        let mut log = LogTail::new(&*self.setup.store);
+        let token = self.setup.tasks.token();
         while let Some(entries) = token.run_until_cancelled(log.read()).await {
             // The author's next note tries again.
             if let Some(Err(error)) = token.run_until_cancelled(self.add_profiles(entries)).await {
@@ -23,10 +26,14 @@ impl OwnerService {
     }
 
     async fn add_profiles(&self, entries: Vec<LogEntry>) -> Result<(), StoreError> {
-        let (store, mut authors) = (&*self.setup.store, BTreeSet::new());
+        let store = &*self.setup.store;
+        let mut authors = BTreeSet::new();
         for LogEntry { event, topic, origin, .. } in entries {
-            if is_from_client(&origin) && context::has_context(event.kind) {
-                authors.extend(topic.map(|topic| (event.pubkey, topic)));
+            if is_from_client(&origin)
+                && context::has_context(event.kind)
+                && let Some(topic) = topic
+            {
+                authors.insert((event.pubkey, topic));
             }
         }
         let addresses = authors.iter().flat_map(|(author, _)| context::profile(*author));
@@ -35,7 +42,7 @@ impl OwnerService {
             for address in context::profile(author) {
                 let versions = stored.of(&address);
                 if !versions.iter().any(|version| version.placement.topics.contains(&topic))
-                    && let Some(public) = versions.iter().find(|version| version.is_public_in(&[]))
+                    && let Some(public) = versions.iter().find(|version| version.is_public())
                     && let Some(event) = public.read(store).await?
                     && !is_outdated(store, &event).await?
                 {

@@ -1,5 +1,9 @@
-//! Queues an owner's deletions and new versions for the relays that got the earlier events from the outbox, and
-//! undelivered events for the relays of a new relay list. It reads the event log, so their origin does not matter.
+//! Keeps the relays up to date that the outbox sends to.
+//!
+//! - An owner's deletion or new version is queued for the relays that got the earlier event.
+//! - After a new relay list, undelivered events are queued for its relays.
+//!
+//! Both come from the event log, so it does not matter whether a client, a peer or a relay has brought them.
 
 use std::sync::Arc;
 
@@ -15,7 +19,7 @@ use crate::{
     upstream::follow::lists::RELAY_LIST,
 };
 
-/// Log entries that are read again after a restart. `deliveries` keeps them from being sent twice.
+/// Up to this many log entries are read again after a restart. The table `deliveries` prevents a second delivery.
 const MAX_UNSAVED: Seq = 1_000;
 
 impl OwnerService {
@@ -31,7 +35,8 @@ impl OwnerService {
 
     async fn follow_log(&self) -> Result<(), StoreError> {
         let store = &self.setup.store;
-        let (mut log, mut saved) = (LogTail::new(&**store), 0);
+        let mut log = LogTail::new(&**store);
+        let mut saved = 0;
         log.cursor = store.outbox_cursor().await?;
         loop {
             for entry in log.read().await {
@@ -45,7 +50,7 @@ impl OwnerService {
         }
     }
 
-    /// An owner who replaces a relay that does not take their events expects them at the new one.
+    /// Handles a new relay list. Owners replace a relay that does not take their events, and expect them at the new one.
     async fn queue_stranded(&self, list: &Event) -> Result<(), StoreError> {
         let store = &self.setup.store;
         if list.kind != RELAY_LIST || !store.owners().contains(&list.pubkey) {
@@ -59,8 +64,10 @@ impl OwnerService {
         self.queue_for(deliveries, &[]).await
     }
 
+    /// Handles an owner's deletion or new version, when it becomes public.
     async fn queue_update(&self, entry: &LogEntry) -> Result<(), StoreError> {
-        let (store, LogEntry { event, reach, origin, .. }) = (&self.setup.store, entry);
+        let store = &self.setup.store;
+        let LogEntry { event, reach, origin, .. } = entry;
         let is_version = event.identifier().is_some();
         let applies = (is_version || matches!(event.kind, kinds::DELETION | kinds::VANISH))
             && !matches!(reach.previous, Previous::Same | Previous::Hidden { .. })
@@ -71,7 +78,8 @@ impl OwnerService {
             return Ok(());
         }
         let mut urls = store.relays_outdated_by(event.clone()).await?;
-        // A request may name this version by its id before any relay has got it.
+        // A later deletion may name this version by its id, before any relay has got it. This record leads from that id
+        // to the address, and so to the relays of all versions.
         if is_version && let Some(url) = urls.first() {
             store.save_relay_copies(vec![(event.clone(), url.clone())]).await?;
         }

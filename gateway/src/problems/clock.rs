@@ -79,7 +79,7 @@ impl ClockMonitor {
         while !servers.is_empty() {
             let offset = Offset::measure(&servers).await;
             let is_right = offset.as_ref().is_some_and(|offset| offset.seconds() < MAX_OFFSET_S);
-            *self.0.lock() = offset.filter(|_| !is_right);
+            *self.0.lock() = if is_right { None } else { offset };
             let recheck = backoff.next_delay();
             let interval = if is_right { CHECK_INTERVAL } else { recheck };
             tokio::select! {

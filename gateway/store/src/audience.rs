@@ -18,9 +18,9 @@ use rusqlite::Connection;
 
 use super::event_rows;
 
-const PRIVATE: i64 = 1;
+pub(super) const PRIVATE: i64 = 1;
 const PRIVATE_FROM_RELAY: i64 = -1;
-const ISOLATED: i64 = -2;
+pub(super) const ISOLATED: i64 = -2;
 const PARTIES: i64 = -3;
 const ISOLATED_FROM_RELAY: i64 = -4;
 const FIRST_LOCAL: i64 = -10;

@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 use tempfile::TempPath;
 
 use super::{damage, open, sqlite};
+use topic_files::{Added, PutError};
 pub use unpack::{remove_identity, unpack};
 
 /// Pages copied per step: 4 MiB.
@@ -134,13 +135,16 @@ pub fn write<N>(
     damage::check_events(&copy).map_err(BackupError::DamagedSource)?;
     let files = topic_files::list(data_dir)
         .map_err(|error| BackupError::Read { path: data_dir.join(FOLDER), error })?;
-    let total = size + files.iter().map(|(.., bytes)| bytes).sum::<u64>();
+    let total = size + files.iter().map(|file| file.size).sum::<u64>();
     let added = topic_files::put(&mut copy, &files, |bytes| {
         size += bytes;
         progress(size, total)
     });
-    let (topic_files, damaged_files) =
-        added.map_err(|error| error.map_or(BackupError::GivenUp, uncopied))?;
+    let Added { count: topic_files, damaged: damaged_files } =
+        added.map_err(|error| match error {
+            PutError::Cancelled => BackupError::GivenUp,
+            PutError::Database(error) => uncopied(error),
+        })?;
     if progress(total, total).is_break() {
         return Err(BackupError::GivenUp);
     }

@@ -64,7 +64,8 @@ impl EventReader for Store {
         viewer: Arc<Viewer>,
     ) -> BoxFuture<'_, Result<Count, StoreError>> {
         self.request_index_for(&filters);
-        let (memory, client) = (self.memory.clone(), viewer.client());
+        let memory = self.memory.clone();
+        let client = viewer.client();
         self.query_on(&self.readers.long, client, move |connection, gone| {
             query::count(connection, &memory, &filters, &scope, &viewer, gone)
         })
@@ -78,7 +79,8 @@ impl EventReader for Store {
         max: usize,
     ) -> BoxFuture<'_, Result<IdSet, StoreError>> {
         self.request_index_for(std::slice::from_ref(&filter));
-        let (memory, client) = (self.memory.clone(), viewer.client());
+        let memory = self.memory.clone();
+        let client = viewer.client();
         self.query_on(&self.readers.long, client, move |connection, gone| {
             query::ids(connection, &memory, &filter, &scope, &viewer, max, gone)
         })

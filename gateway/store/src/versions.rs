@@ -20,6 +20,18 @@ pub(crate) struct Version {
     pub is_older: bool,
 }
 
+/// The higher one is newer. Within a second, that is the lower id (NIP-01).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    created_at: i64,
+    id: Reverse<[u8; 32]>,
+}
+
+struct RankedRow {
+    row: i64,
+    rank: Rank,
+}
+
 /// The parts of an audience, as in the column `deleted_addresses.scope`. A waiting version has none yet.
 pub(crate) fn scopes(placement: &Placement) -> Vec<String> {
     match placement.audience {
@@ -33,26 +45,31 @@ pub(crate) fn scopes(placement: &Placement) -> Vec<String> {
 
 /// Whether these scopes include the whole audience of a version.
 pub(crate) fn covers(outer: &[String], version: &Placement) -> bool {
+    if outer.iter().any(|scope| scope == EVERYWHERE) {
+        return true;
+    }
+    // A waiting version may still become public, so nothing less covers it.
     let inner = scopes(version);
-    outer.iter().any(|scope| scope == EVERYWHERE)
-        || !inner.is_empty() && inner.iter().all(|scope| outer.contains(scope))
+    !inner.is_empty() && inner.iter().all(|scope| outer.contains(scope))
 }
 
-/// Row, `created_at` and id, newest first. Within a second, the lowest id is the newest (NIP-01).
+/// The versions of an address, newest first.
 fn select(
     connection: &Connection,
     author: &PublicKey,
     kind: u16,
     identifier: &str,
-) -> rusqlite::Result<Vec<(i64, i64, [u8; 32])>> {
+) -> rusqlite::Result<Vec<RankedRow>> {
     let mut statement = connection.prepare_cached(
         "SELECT row, created_at, id FROM events INDEXED BY events_by_address \
          WHERE author = (SELECT author FROM authors WHERE pubkey = ?1) AND kind = ?2 AND identifier = ?3",
     )?;
-    let mut found: Vec<(i64, i64, [u8; 32])> = statement
-        .query_map(params![author.0, kind, identifier], |row| row.try_into())?
-        .collect::<rusqlite::Result<_>>()?;
-    found.sort_unstable_by_key(|(_, created_at, id)| (Reverse(*created_at), *id));
+    let found = statement.query_map(params![author.0, kind, identifier], |found| {
+        let rank = Rank { created_at: found.get(1)?, id: Reverse(found.get(2)?) };
+        Ok(RankedRow { row: found.get(0)?, rank })
+    })?;
+    let mut found = found.collect::<rusqlite::Result<Vec<_>>>()?;
+    found.sort_unstable_by_key(|version| Reverse(version.rank));
     Ok(found)
 }
 
@@ -63,17 +80,17 @@ pub(crate) fn rows(
     kind: u16,
     identifier: &str,
 ) -> rusqlite::Result<Vec<i64>> {
-    Ok(select(connection, author, kind, identifier)?.into_iter().map(|(row, ..)| row).collect())
+    let versions = select(connection, author, kind, identifier)?;
+    Ok(versions.into_iter().map(|version| version.row).collect())
 }
 
 /// The stored versions of an event's address, newest first. The event itself may be among them.
 pub(crate) fn of(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<Version>> {
     let Some(identifier) = event.identifier() else { return Ok(Vec::new()) };
-    let own = (event.created_at.cast_signed(), Reverse(event.id.0));
+    let own = Rank { created_at: event.created_at.cast_signed(), id: Reverse(event.id.0) };
     let mut versions = Vec::new();
-    for (row, created_at, id) in select(connection, &event.pubkey, event.kind, identifier)? {
-        let (placement, rank) =
-            (audience::placement_of(connection, row)?, (created_at, Reverse(id)));
+    for RankedRow { row, rank } in select(connection, &event.pubkey, event.kind, identifier)? {
+        let placement = audience::placement_of(connection, row)?;
         versions.push(Version { row, placement, is_newer: rank > own, is_older: rank < own });
     }
     Ok(versions)

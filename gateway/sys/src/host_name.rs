@@ -7,7 +7,7 @@ pub fn get() -> Option<String> {
     // SAFETY: it writes at most this many bytes. After a failure the name is empty.
     unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) };
     let name = std::ffi::CStr::from_bytes_until_nul(&name).ok()?.to_str().ok()?;
-    (!name.is_empty()).then(|| name.to_owned())
+    if name.is_empty() { None } else { Some(name.to_owned()) }
 }
 
 #[cfg(not(unix))]

@@ -24,21 +24,26 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// # Errors
 /// When there is no certificate, or any is damaged.
 pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, &'static str> {
-    let parse = |text: String| {
-        let all = CertificateDer::pem_slice_iter(text.as_bytes()).map(|der| {
-            let der = der.ok()?;
-            // OpenSSL's TRUSTED CERTIFICATE has further data at its end.
-            let (rest, _) = x509_parser::parse_x509_certificate(&der).ok()?;
-            Some(der[..der.len() - rest.len()].to_vec().into())
-        });
-        all.collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
-    };
-    normalized(bytes).and_then(parse).ok_or(match bytes {
+    parse_certificates(bytes).ok_or(match bytes {
+        // The beginning of a sequence in DER, the binary format.
         [0x30, 0x82, ..] => {
             "not in PEM format; convert it with `openssl x509 -inform der` or `openssl pkcs12`"
         }
         _ => "not a complete certificate in PEM format",
     })
+}
+
+fn parse_certificates(bytes: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let text = normalized(bytes)?;
+    let mut certificates = Vec::new();
+    for der in CertificateDer::pem_slice_iter(text.as_bytes()) {
+        let der = der.ok()?;
+        // OpenSSL's TRUSTED CERTIFICATE has further data at its end.
+        let (rest, _) = x509_parser::parse_x509_certificate(&der).ok()?;
+        let length = der.len() - rest.len();
+        certificates.push(der[..length].to_vec().into());
+    }
+    if certificates.is_empty() { None } else { Some(certificates) }
 }
 
 /// # Errors
@@ -53,18 +58,23 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, &'static str>
 fn normalized(bytes: &[u8]) -> Option<String> {
     let text =
         text_encoding::decode(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into());
+    // A text that was copied from JSON has `\n` written out.
     let text = text
         .replace("\\n", " ")
         .replace(char::is_whitespace, " ")
         .replace(text_encoding::is_invisible, "");
-    let sections = text.split(BEGIN).skip(1).map(|section| {
-        let (label, body) = section.split_once(END)?.0.split_once("-----")?;
+    if text.matches(BEGIN).count() != text.matches(END).count() {
+        return None;
+    }
+    let mut strict = String::new();
+    for rest in text.split(BEGIN).skip(1) {
+        let (section, _) = rest.split_once(END)?;
+        let (label, body) = section.split_once("-----")?;
         let label = label.trim_start_matches("TRUSTED ").trim_start_matches("X509 ");
-        Some(format!("{BEGIN}{label}-----\n{}\n{END}{label}-----\n", body.replace(' ', "")))
-    });
-    sections
-        .collect::<Option<String>>()
-        .filter(|_| text.matches(BEGIN).count() == text.matches(END).count())
+        let body = body.replace(' ', "");
+        strict += &format!("{BEGIN}{label}-----\n{body}\n{END}{label}-----\n");
+    }
+    Some(strict)
 }
 
 #[cfg(test)]

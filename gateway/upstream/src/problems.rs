@@ -128,7 +128,8 @@ fn affected<'a>(
 
 fn away(report: &StreamReport, relays: &Relays) -> Option<Problem> {
     let name = &report.name;
-    let which = affected(report, |relay| relay.down.error.as_deref().filter(|_| is_away(relay)))?;
+    let which =
+        affected(report, |relay| if is_away(relay) { relay.down.error.as_deref() } else { None })?;
     let away = report.status.relays.iter().filter(|relay| is_away(relay)).map(|relay| &relay.down);
     let since = away.clone().filter_map(|relay| relay.away_since).min().unwrap_or_else(unix_now);
     let mut unreachable = Vec::from_iter(away.map(|relay| relay.url.clone()));

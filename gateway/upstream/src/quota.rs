@@ -8,10 +8,12 @@ use parking_lot::Mutex;
 
 use crate::UpstreamConfig;
 
-/// A restart loses less than this share of the count.
+/// The count is saved whenever it has grown by this fraction of the limit, so a restart loses little.
 const UNSAVED_SHARE: u64 = 100;
+const DAY_S: u64 = 86_400;
 
 pub struct DailyQuota {
+    /// The key under which the store has the count.
     name: String,
     max: u64,
     store: Arc<dyn UpstreamStore>,
@@ -61,13 +63,15 @@ impl DailyQuota {
     /// Whether nothing is left today, as far as that is known without the store.
     pub fn is_used_up(&self) -> bool {
         let used = self.used.lock();
-        used.day == unix_now() / 86_400 && used.saved + used.unsaved >= self.max
+        used.day == unix_now() / DAY_S && used.saved + used.unsaved >= self.max
     }
 
     /// What is left today. Loads and saves the count when that is due.
     pub async fn left(&self) -> Result<u64, StoreError> {
-        let (day, before) = (unix_now() / 86_400, *self.used.lock());
+        let day = unix_now() / DAY_S;
+        let before = *self.used.lock();
         if before.day != day || before.unsaved > self.max / UNSAVED_SHARE {
+            // They count as saved already, so that a concurrent call neither misses them nor saves them again.
             let bytes = {
                 let mut used = self.used.lock();
                 used.saved += used.unsaved;
@@ -75,7 +79,8 @@ impl DailyQuota {
             };
             let saved = self.store.add_to_quota(self.name.clone(), day, bytes).await?;
             let mut used = self.used.lock();
-            (used.day, used.saved) = (day, saved);
+            used.day = day;
+            used.saved = saved;
         }
         let used = self.used.lock();
         Ok(self.max.saturating_sub(used.saved + used.unsaved))

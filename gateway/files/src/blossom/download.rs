@@ -9,8 +9,10 @@ use futures_util::TryStreamExt;
 use headers::HeaderMapExt;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{HeaderMap, Response, StatusCode, body::Frame, http::request::Parts};
-use nostr_gateway_pipeline::files::{FileClient, FileHash, LinkSecret, TopicFile};
-use nostr_gateway_protocol::hex;
+use nostr_gateway_pipeline::files::{
+    FileClient, FileHash, FileRights, LinkSecret, Notes, TopicFile,
+};
+use nostr_gateway_protocol::{PublicKey, hex};
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt},
@@ -85,7 +87,8 @@ impl Files {
         answer =
             with(answer, "content-disposition", &format!("{disposition}; filename=\"{name}\""));
         answer = with(answer, "content-length", &(end - start).to_string());
-        Ok(with(with(answer, "content-type", file_type.media_type), "accept-ranges", "bytes"))
+        answer = with(answer, "content-type", file_type.media_type);
+        Ok(with(answer, "accept-ranges", "bytes"))
     }
 
     /// Opens a file for a client, after fetching it if necessary.
@@ -97,33 +100,28 @@ impl Files {
     ) -> Result<Option<File>, Refusal> {
         let token = Token::read(&request.headers, "get", client);
         let key = token.and_then(|token| token.key_for(&hash)).ok();
-        let mut rights = (client.rights)(key);
-        if let Some(secret) = request.uri.query().and_then(LinkSecret::in_query) {
-            for topic in &client.link_topics - &rights.topics {
-                let file = TopicFile { topic: topic.clone(), hash };
-                if self.services.store.is_linked(file, secret).await? {
-                    rights.topics.insert(topic);
-                }
-            }
-        }
+        let rights = self.rights_to(hash, key, request, client).await?;
         if rights.topics.is_empty() && !rights.may_upload && !rights.is_trusted {
             return Ok(None);
         }
-        let mut topics = self.services.store.topics_of(hash, true).await?;
-        let is_in_topic = topics.iter().any(|(_, has_entered)| *has_entered);
-        topics.retain(|(topic, _)| rights.topics.contains(topic));
-        let mut may_read = topics.iter().any(|(_, has_entered)| *has_entered);
+        let mut topics = self.services.store.topics_of(hash, Notes::Shown).await?;
+        let is_in_any_topic = topics.iter().any(|named| named.has_entered);
+        topics.retain(|named| rights.topics.contains(&named.topic));
+        let mut may_read = topics.iter().any(|named| named.has_entered);
         if !may_read {
+            // Clients show an upload before its note is sent. That right ends when the note is deleted or hidden.
             may_read = self.facts(hash).await?.uploads.iter().any(|upload| {
-                (is_in_topic || upload.claims > 0)
-                    && (rights.is_trusted || Some(upload.uploader) == key)
+                let is_own = rights.is_trusted || Some(upload.uploader) == key;
+                let awaits_note = upload.claims > 0;
+                is_own && (awaits_note || is_in_any_topic)
             });
         }
         if may_read && let Some(file) = self.open_for(&hash, request).await {
             return Ok(Some(file));
         }
-        for (topic, _) in topics {
-            let wanted = TopicFile { topic, hash };
+        // Even bytes that are here are served only after a member has delivered them in the client's topic.
+        for named in topics {
+            let wanted = TopicFile { topic: named.topic, hash };
             if let Err(error) = self.fetch_now(&wanted).await {
                 return Err(Refusal(
                     StatusCode::NOT_FOUND,
@@ -139,10 +137,33 @@ impl Files {
         Ok(None)
     }
 
+    /// The client's rights, with the topics that the secret in its link opens for this one file.
+    async fn rights_to(
+        &self,
+        hash: FileHash,
+        key: Option<PublicKey>,
+        request: &Parts,
+        client: &FileClient,
+    ) -> Result<FileRights, Refusal> {
+        let mut rights = (client.rights)(key);
+        let Some(secret) = request.uri.query().and_then(LinkSecret::in_query) else {
+            return Ok(rights);
+        };
+        let further_topics = &client.link_topics - &rights.topics;
+        for topic in further_topics {
+            let file = TopicFile { topic: topic.clone(), hash };
+            if self.services.store.is_linked(file, secret).await? {
+                rights.topics.insert(topic);
+            }
+        }
+        Ok(rights)
+    }
+
     /// Verifies a file unless a range skips its beginning. So a player's many requests read it whole only once.
     async fn open_for(&self, hash: &FileHash, request: &Parts) -> Option<File> {
         let file = self.open_unverified(hash).await?;
-        match requested_range(&request.headers, file.metadata().await.ok()?.len()) {
+        let size = file.metadata().await.ok()?.len();
+        match requested_range(&request.headers, size) {
             Some(part) if part.start > 0 && !part.is_empty() => Some(file),
             _ => self.open_verified(hash).await,
         }

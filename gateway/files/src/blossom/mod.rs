@@ -22,7 +22,7 @@ use crate::{FileError, Files};
 type Answer = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 const USAGE: &str = "use PUT /upload or GET /HASH";
-/// Of every answer. Files are served in the origin of the gateway's page, so nothing in them may run.
+/// The headers of every answer. Files are served in the origin of the gateway's page, so nothing in them may run.
 const HEADERS: [(&str, &str); 7] = [
     ("content-security-policy", "sandbox; default-src 'none'"),
     ("x-content-type-options", "nosniff"),
@@ -33,10 +33,11 @@ const HEADERS: [(&str, &str); 7] = [
     ("access-control-expose-headers", "*"),
 ];
 
+/// The status of a failed request, and the reason that the client is told.
 struct Refusal(StatusCode, String);
 
 impl Refusal {
-    /// Also for a file that the client may not read.
+    /// The answer for a missing file. One that the client may not read gets the same, so that it is not revealed.
     fn unknown() -> Self {
         Self(StatusCode::NOT_FOUND, "no such file".to_owned())
     }
@@ -101,6 +102,7 @@ fn text(status: StatusCode, body: String) -> Answer {
     with(answer, "content-type", "text/plain; charset=utf-8")
 }
 
+/// Sets a header. A value that no header can have is left out.
 fn with(mut answer: Answer, name: &'static str, value: &str) -> Answer {
     if let Ok(value) = HeaderValue::from_str(value) {
         answer.headers_mut().insert(name, value);

@@ -28,8 +28,9 @@ impl Token {
         verb: &str,
         client: &FileClient,
     ) -> Result<Self, Refusal> {
-        if let Some(key) =
-            header(headers, "x-uploader").and_then(PublicKey::parse).filter(|_| client.is_own_page)
+        // The gateway's page is trusted already, and a signature would open a prompt for each file.
+        if client.is_own_page
+            && let Some(key) = header(headers, "x-uploader").and_then(PublicKey::parse)
         {
             return Ok(Self { key, hashes: None });
         }
@@ -39,24 +40,22 @@ impl Token {
         if event.kind != KIND || event.tag_values("t").all(|own| own != verb) {
             return Err(invalid(&format!("is not of kind {KIND} with the t tag {verb}")));
         }
-        if event.expires_at() <= Some(unix_now())
-            || event.created_at > unix_now() + MAX_CLOCK_SKEW_S
-        {
+        let now = unix_now();
+        let is_unexpired = event.expires_at().is_some_and(|end| now < end);
+        if !is_unexpired || event.created_at > now + MAX_CLOCK_SKEW_S {
             return Err(invalid("has expired, has no expiration, or is from the future"));
         }
-        // Clients write a domain or a URL.
-        let is_own = |server: &str| {
-            let authority =
-                server.split_once("://").map_or(server, |(_, rest)| rest).split('/').next();
-            authority.is_some_and(|authority| client.own_urls.is_host(authority))
-        };
+        let is_own = |server: &str| client.own_urls.is_host(host_in(server));
         let has_server = event.tag_values("server").next().is_some();
         if has_server && !event.tag_values("server").any(is_own) {
             return Err(invalid("is for another server (relay.url)"));
         }
         let hashes = Vec::from_iter(event.tag_values("x").filter_map(hex::decode));
-        let is_for_all = hashes.is_empty() && has_server && verb == "get";
-        Ok(Self { key: event.pubkey, hashes: (!is_for_all).then_some(hashes) })
+        // Only a token for reading may name a server in place of files (BUD-01).
+        if hashes.is_empty() && has_server && verb == "get" {
+            return Ok(Self { key: event.pubkey, hashes: None });
+        }
+        Ok(Self { key: event.pubkey, hashes: Some(hashes) })
     }
 
     /// The file, if the token is for exactly one.
@@ -73,16 +72,29 @@ impl Token {
 
     /// Returns the key, if the token is for this file.
     pub(super) fn key_for(&self, hash: &FileHash) -> Result<PublicKey, Refusal> {
-        let covers = self.hashes.as_ref().is_none_or(|hashes| hashes.contains(hash));
-        covers.then_some(self.key).ok_or_else(|| invalid("has no x tag with the hash of this file"))
+        match &self.hashes {
+            Some(hashes) if !hashes.contains(hash) => {
+                Err(invalid("has no x tag with the hash of this file"))
+            }
+            _ => Ok(self.key),
+        }
     }
 }
 
+/// The host and port in a `server` tag. Clients write a domain or a URL.
+fn host_in(server: &str) -> &str {
+    let address = server.split_once("://").map_or(server, |(_, rest)| rest);
+    address.split_once('/').map_or(address, |(host, _)| host)
+}
+
 fn parse(header: &str) -> Option<VerifiedEvent> {
-    let (_, token) =
-        header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("nostr"))?;
-    // Clients use both alphabets.
+    let (scheme, token) = header.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("nostr") {
+        return None;
+    }
+    // Clients use both alphabets of base64, with and without padding.
     let token = token.trim().trim_end_matches('=').replace('-', "+").replace('_', "/");
-    let json = String::from_utf8(BASE64_NOPAD.decode(token.as_bytes()).ok()?).ok()?;
-    VerifiedEvent::verify(Event::parse(&json).ok()?).ok()
+    let bytes = BASE64_NOPAD.decode(token.as_bytes()).ok()?;
+    let event = Event::parse(str::from_utf8(&bytes).ok()?).ok()?;
+    VerifiedEvent::verify(event).ok()
 }

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 use http_body_util::{BodyExt, Limited};
 use hyper::{HeaderMap, StatusCode, body::Incoming};
 use nostr_gateway_pipeline::files::{
-    FileChange, FileClient, FileHash, LinkSecret, NoteState, hash_in,
+    FileChange, FileClient, FileHash, LinkSecret, NoteState, Notes, hash_in,
 };
 use nostr_gateway_protocol::{PublicKey, hex};
 use nostr_gateway_sys::clock::unix_now;
@@ -171,11 +171,11 @@ impl Files {
     ) -> Result<bool, FileError> {
         let facts = self.facts(hash).await?;
         let readable = (client.rights)(Some(key)).topics;
-        let shown = self.services.store.topics_of(hash, true).await?;
+        let shown = self.services.store.topics_of(hash, Notes::Shown).await?;
         let is_posted = facts.notes.iter().any(|note| {
             note.author == key
                 && readable.contains(&note.topic)
-                && shown.contains(&(note.topic.clone(), true))
+                && shown.iter().any(|named| named.topic == note.topic && named.has_entered)
         });
         Ok(is_posted || facts.uploads.iter().any(|upload| upload.uploader == key))
     }

@@ -27,7 +27,7 @@ pub struct TransferOptions {
     pub skips_oversized: bool,
     /// Reading pauses while this many events are in the pipeline.
     pub max_in_pipeline: usize,
-    /// For the request and its response, after the wait for the quota.
+    /// The time for the request and its response, after the wait for the quota.
     pub timeout: Duration,
 }
 
@@ -41,7 +41,7 @@ pub enum Progress<T> {
 /// One request in flight. `T` is the result of submitting one event.
 pub struct Transfer<'a, T> {
     options: TransferOptions,
-    trust: &'a PeerReputation,
+    reputation: &'a PeerReputation,
     peer: EndpointId,
     response: BoxStream<'static, Result<ResponseItem, WireError>>,
     timer: Pin<Box<Sleep>>,
@@ -57,14 +57,14 @@ impl<'a, T> Transfer<'a, T> {
     /// Waits for the quota, and then runs `request`, which must ask the peer for `ids`.
     pub async fn start<E: From<io::Error>>(
         options: TransferOptions,
-        trust: &'a PeerReputation,
+        reputation: &'a PeerReputation,
         peer: EndpointId,
         ids: &[EventId],
         max_event_bytes: usize,
         request: impl Future<Output = Result<RecvStream, E>>,
     ) -> Result<Self, E> {
         if options.waits_for_quota {
-            trust.wait_for_quota(peer).await;
+            reputation.wait_for_quota(peer).await;
         }
         let deadline = Instant::now() + options.timeout;
         let stream = match timeout_at(deadline, request).await {
@@ -74,7 +74,7 @@ impl<'a, T> Transfer<'a, T> {
         let unsent: HashSet<_> = ids.iter().copied().collect();
         Ok(Self {
             options,
-            trust,
+            reputation,
             peer,
             response: read_response(stream, unsent.clone(), max_event_bytes).boxed(),
             timer: Box::pin(sleep_until(deadline)),
@@ -88,13 +88,14 @@ impl<'a, T> Transfer<'a, T> {
         self.timer.deadline()
     }
 
-    /// Requests that do not wait use the quota up, but run up no debt: that could stop reconciliation for hours.
+    /// Counts bytes against the peer's quota. A request that does not wait for the quota counts only while some is
+    /// left. Otherwise its debt could stop reconciliation, which does wait, for hours.
     fn charge(&self, bytes: usize) {
-        let Self { trust, peer, .. } = *self;
+        let Self { reputation, peer, .. } = *self;
         if self.options.waits_for_quota
-            || trust.throttle_delay(peer, TransferDirection::In).is_zero()
+            || reputation.throttle_delay(peer, TransferDirection::In).is_zero()
         {
-            trust.record_bytes(peer, TransferDirection::In, bytes);
+            reputation.record_bytes(peer, TransferDirection::In, bytes);
         }
     }
 

@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use iroh::{EndpointId, endpoint::Connection};
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileHash, FilePeers, FileResponse, FileSource, Holding, TopicFile},
+    files::{FileHash, FilePeers, FileResponse, FileSource, Holding, MemberScope, TopicFile},
 };
 use nostr_gateway_protocol::{TopicName, private::MemberId};
 use parking_lot::Mutex;
@@ -40,9 +40,9 @@ use crate::{
 
 pub const FILES_ALPN: &[u8] = b"/nostr-gateway/files/1";
 
-/// In each direction. A transfer buffers at most the window of its stream.
+/// Concurrent transfers in each direction. A transfer buffers at most the window of its stream.
 const MAX_TRANSFERS: usize = 4;
-/// Of transfers in each direction, and of inbound connections.
+/// The limit on a peer's transfers in each direction, and on its inbound connections.
 const MAX_PER_PEER: usize = 2;
 const MAX_CONNECTIONS: usize = 256;
 const CHUNK_BYTES: u64 = 64 << 10;
@@ -62,17 +62,33 @@ pub struct FileTransfers {
     receiving: TransferLimiter,
 }
 
-struct TransferLimiter(PeerLimiter, Arc<Semaphore>);
+/// Limits the transfers in one direction.
+struct TransferLimiter {
+    per_peer: PeerLimiter,
+    total: Arc<Semaphore>,
+}
+
+struct TransferPermit {
+    _of_peer: Option<OwnedSemaphorePermit>,
+    _of_total: Option<OwnedSemaphorePermit>,
+}
 
 impl TransferLimiter {
     fn new() -> Self {
-        Self(PeerLimiter::new(MAX_PER_PEER), Arc::new(Semaphore::new(MAX_TRANSFERS)))
+        Self {
+            per_peer: PeerLimiter::new(MAX_PER_PEER),
+            total: Arc::new(Semaphore::new(MAX_TRANSFERS)),
+        }
     }
 
-    async fn acquire(&self, peer: EndpointId) -> io::Result<[Option<OwnedSemaphorePermit>; 2]> {
-        let both =
-            async { [self.0.acquire(peer).await, self.1.clone().acquire_owned().await.ok()] };
-        Ok(timeout(STEP_TIMEOUT, both).await?)
+    async fn acquire(&self, peer: EndpointId) -> io::Result<TransferPermit> {
+        let permit = async {
+            // In this order, so that a peer's waiting transfers take nothing from other peers.
+            let _of_peer = self.per_peer.acquire(peer).await;
+            let _of_total = self.total.clone().acquire_owned().await.ok();
+            TransferPermit { _of_peer, _of_total }
+        };
+        Ok(timeout(STEP_TIMEOUT, permit).await?)
     }
 }
 
@@ -101,11 +117,12 @@ impl FileTransfers {
         peer: EndpointId,
         condition: fn(&PrivateTopic) -> bool,
     ) -> io::Result<()> {
-        let is_allowed =
-            self.topics.get(topic.name()).is_some_and(|joined| Arc::ptr_eq(&joined, topic))
-                && condition(topic)
-                && topic.is_member(MemberId(*peer.as_bytes()))
-                && !self.reputation.is_banned(&peer);
+        let is_joined =
+            self.topics.get(topic.name()).is_some_and(|joined| Arc::ptr_eq(&joined, topic));
+        let is_allowed = is_joined
+            && condition(topic)
+            && topic.is_member(MemberId(*peer.as_bytes()))
+            && !self.reputation.is_banned(&peer);
         if is_allowed { Ok(()) } else { Err(ErrorKind::PermissionDenied.into()) }
     }
 
@@ -117,7 +134,8 @@ impl FileTransfers {
 /// Reads the next chunk, which is empty at the end. The timeout is for all of it, so a trickle fails, too.
 async fn read_chunk(from: &mut (impl AsyncRead + Unpin), remaining: &mut u64) -> io::Result<Bytes> {
     let mut chunk = vec![0_u8; CHUNK_BYTES.min(*remaining) as usize];
-    *remaining -= timeout(CHUNK_TIMEOUT, from.read_exact(&mut chunk)).await?? as u64;
+    timeout(CHUNK_TIMEOUT, from.read_exact(&mut chunk)).await??;
+    *remaining -= chunk.len() as u64;
     Ok(chunk.into())
 }
 
@@ -129,13 +147,20 @@ impl Gossip {
 }
 
 impl FilePeers for Gossip {
-    fn members(&self, topic: &TopicName, all: bool) -> Vec<PeerId> {
+    fn members(&self, topic: &TopicName, scope: MemberScope) -> Vec<PeerId> {
         let Some(entry) = self.membership.registry.get(topic) else { return Vec::new() };
         let mut others =
             entry.state.private_topic().map(|topic| topic.others()).unwrap_or_default();
-        let mut members = Vec::from_iter(entry.state.neighbors().iter().map(peer_id));
-        members.retain(|neighbor| others.remove(&MemberId(neighbor.0)));
-        members.extend(others.iter().filter(|_| all).map(|member| PeerId(member.0)));
+        let mut members = Vec::new();
+        for neighbor in entry.state.neighbors() {
+            // An excluded member stays a neighbor for a while.
+            if others.remove(&MemberId(*neighbor.as_bytes())) {
+                members.push(peer_id(&neighbor));
+            }
+        }
+        if scope == MemberScope::All {
+            members.extend(others.iter().map(|member| PeerId(member.0)));
+        }
         members
     }
 

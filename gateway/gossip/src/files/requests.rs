@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use futures_util::stream::{self};
 use iroh::{
     EndpointId,
@@ -18,7 +19,7 @@ use nostr_gateway_protocol::TopicName;
 use tokio::{io::AsyncReadExt, time::timeout};
 use tokio_util::io::StreamReader;
 
-use super::{FILES_ALPN, FileTransfers, STEP_TIMEOUT, read_chunk};
+use super::{FILES_ALPN, FileTransfers, STEP_TIMEOUT, TransferPermit, read_chunk};
 use crate::{
     fetch::{
         DialError,
@@ -37,22 +38,19 @@ impl FileTransfers {
     ) -> io::Result<FileResponse> {
         let (peer, topic) = self.member(peer, &file.topic)?;
         let connection = self.connect(peer).await?;
-        let permits = self.receiving.acquire(peer).await?;
+        let permit = self.receiving.acquire(peer).await?;
         let (_send, mut receive) = self.begin(&connection, &topic, &file.hash, offset).await?;
         let size = timeout(STEP_TIMEOUT, receive.read_u64()).await??;
-        let state = (receive, size.saturating_sub(offset), (connection, permits));
-        let chunks = stream::try_unfold(state, move |(mut receive, mut remaining, guards)| {
-            let allowed = self.check(&topic, peer, PrivateTopic::may_request);
-            async move {
-                allowed?;
-                let chunk = read_chunk(&mut receive, &mut remaining).await?;
-                Ok::<_, io::Error>(
-                    (!chunk.is_empty()).then_some((chunk, (receive, remaining, guards))),
-                )
-            }
-        });
-        let response: FileResponse = (size, Box::pin(StreamReader::new(chunks)));
-        Ok(response)
+        let download = Download {
+            transfers: self,
+            topic,
+            connection,
+            receive,
+            remaining: size.saturating_sub(offset),
+            _permit: permit,
+        };
+        let chunks = stream::try_unfold(download, Download::next_chunk);
+        Ok(FileResponse { size, body: Box::pin(StreamReader::new(chunks)) })
     }
 
     /// Fails unless this gateway may send requests to the peer in this topic.
@@ -94,7 +92,8 @@ impl FileTransfers {
         outbound.entry(peer).or_default().clone()
     }
 
-    /// Opens a stream with the topic's handshake, and sends the head of a request.
+    /// Opens a stream with the topic's handshake, and sends the head of a request. `number` is the offset in the
+    /// file, or the number of hashes in a query for holdings.
     pub(super) async fn begin(
         &self,
         connection: &Connection,
@@ -114,6 +113,26 @@ impl FileTransfers {
         let request = [hash.as_slice(), number.to_be_bytes().as_slice()].concat();
         timeout(STEP_TIMEOUT, send.write_all(&request)).await?.map_err(io::Error::other)?;
         Ok((send, receive))
+    }
+}
+
+/// The rest of a file that a member is sending.
+struct Download {
+    transfers: Arc<FileTransfers>,
+    topic: Arc<PrivateTopic>,
+    connection: Connection,
+    receive: RecvStream,
+    remaining: u64,
+    _permit: TransferPermit,
+}
+
+impl Download {
+    /// `None` at the end of the file. Fails as soon as the member is removed.
+    async fn next_chunk(mut self) -> io::Result<Option<(Bytes, Self)>> {
+        let peer = self.connection.remote_id();
+        self.transfers.check(&self.topic, peer, PrivateTopic::may_request)?;
+        let chunk = read_chunk(&mut self.receive, &mut self.remaining).await?;
+        Ok(if chunk.is_empty() { None } else { Some((chunk, self)) })
     }
 }
 

@@ -1,4 +1,7 @@
 //! Sends files to the members that request them.
+//!
+//! A request is one stream: the topic's handshake, the file's hash, and an offset. The answer is the file's size, and
+//! its bytes from that offset on. Every failure resets the stream with the same code, so that it reveals nothing.
 
 use std::io::{self, ErrorKind, SeekFrom};
 
@@ -71,7 +74,8 @@ impl FileTransfers {
         }
         let topic = private::respond(&self.topics, connection, send, receive).await;
         let Some(topic) = topic.map_err(io::Error::other)? else { return Ok(()) };
-        let (peer, mut hash) = (connection.remote_id(), [0_u8; 32]);
+        let peer = connection.remote_id();
+        let mut hash = [0_u8; 32];
         timeout(STEP_TIMEOUT, receive.read_exact(&mut hash)).await?.map_err(io::Error::other)?;
         let offset = timeout(STEP_TIMEOUT, receive.read_u64()).await??;
         if hash == holdings::QUERY {
@@ -85,25 +89,34 @@ impl FileTransfers {
         let wanted = TopicFile { topic: topic.name().clone(), hash };
         let mut file = self.source()?.open(&wanted, offset).await.ok_or(ErrorKind::NotFound)?;
         let size = file.metadata().await?.len();
-        let mut remaining = size - file.seek(SeekFrom::Start(offset.min(size))).await?;
+        let start = file.seek(SeekFrom::Start(offset.min(size))).await?;
+        let mut remaining = size - start;
+        // The size is sent like a first chunk.
         let mut chunk = Bytes::copy_from_slice(&size.to_be_bytes());
         while !chunk.is_empty() {
+            // The peer may be removed during a long transfer.
             self.check(&topic, peer, PrivateTopic::is_confirmed)?;
-            let paced = async {
-                for burst in chunk.chunks(BURST_BYTES) {
-                    let delay = pacer.lock().delay(connection, burst.len());
-                    if !delay.is_zero() {
-                        sleep(delay).await;
-                    }
-                    send.write_all(burst).await.map_err(io::Error::other)?;
-                }
-                Ok::<_, io::Error>(())
-            };
-            timeout(CHUNK_TIMEOUT, paced).await??;
+            timeout(CHUNK_TIMEOUT, write_paced(connection, pacer, send, &chunk)).await??;
             chunk = read_chunk(&mut file, &mut remaining).await?;
         }
         send.finish().map_err(io::Error::other)?;
         // The permits also cover the bytes that are not acknowledged yet.
         timeout(CHUNK_TIMEOUT, send.stopped()).await?.map(drop).map_err(io::Error::other)
     }
+}
+
+async fn write_paced(
+    connection: &Connection,
+    pacer: &Mutex<Pacer>,
+    send: &mut SendStream,
+    chunk: &[u8],
+) -> io::Result<()> {
+    for burst in chunk.chunks(BURST_BYTES) {
+        let delay = pacer.lock().delay(connection, burst.len());
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        send.write_all(burst).await.map_err(io::Error::other)?;
+    }
+    Ok(())
 }

@@ -13,10 +13,11 @@ use tokio::{
     time::Instant,
 };
 
-/// A peer is absent when it has not answered for this long, and gone after the second time.
+/// A peer is absent when it has not answered for this long.
 const ABSENT_AFTER: Duration = Duration::from_secs(12);
+/// After this long it is gone, and waits in a slower queue.
 const GONE_AFTER: Duration = Duration::from_secs(8 * 60);
-/// The time between two turns of all absent peers together, and of all that are gone.
+/// The time between two turns in each queue, however many peers wait in it.
 const ABSENT_INTERVAL: Duration = Duration::from_millis(2_500);
 const GONE_INTERVAL: Duration = Duration::from_secs(30);
 /// A peer waits for at most this many turns of others.
@@ -50,7 +51,7 @@ impl DialBackoff {
         }
     }
 
-    /// Forgets who is absent: the network has changed, or the user waits for a peer.
+    /// Forgets which peers are absent: the network has changed, or the user waits for a peer.
     pub fn reset(&self) {
         *self.schedule.lock() = Schedule::default();
         self.resumed.notify_waiters();
@@ -70,9 +71,23 @@ pub(super) enum Turn {
 #[derive(Debug, Default)]
 struct Schedule {
     peers: HashMap<EndpointId, Unanswered>,
-    /// The last turn that was assigned to an absent peer, and to one that is gone.
-    last_absent: Option<Instant>,
-    last_gone: Option<Instant>,
+    absent: Queue,
+    gone: Queue,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    last_turn: Option<Instant>,
+}
+
+impl Queue {
+    /// Returns the time of a new turn at the end of the queue.
+    fn add_turn(&mut self, interval: Duration, now: Instant) -> Instant {
+        let latest = now + interval * MAX_TURNS_AHEAD;
+        let turn = self.last_turn.unwrap_or(now).clamp(now, latest) + interval;
+        self.last_turn = Some(turn);
+        turn
+    }
 }
 
 #[derive(Debug)]
@@ -84,21 +99,26 @@ struct Unanswered {
 
 impl Schedule {
     fn take_turn(&mut self, peer: EndpointId, now: Instant) -> Turn {
-        if self.peers.len() >= MAX_PEERS && !self.peers.contains_key(&peer) {
-            let oldest = self.peers.iter().min_by_key(|(_, other)| other.next_turn);
-            oldest.map(|(id, _)| *id).and_then(|id| self.peers.remove(&id));
+        if self.peers.len() >= MAX_PEERS
+            && !self.peers.contains_key(&peer)
+            && let Some((&oldest, _)) = self.peers.iter().min_by_key(|(_, other)| other.next_turn)
+        {
+            self.peers.remove(&oldest);
         }
         let new = Unanswered { since: now, next_turn: now, last_full_dial: now };
         let peer = self.peers.entry(peer).or_insert(new);
-        let (last, interval) = match now - peer.since {
-            silence if silence < ABSENT_AFTER => return Turn::Full,
-            _ if now < peer.next_turn => return Turn::Later(peer.next_turn),
-            silence if silence < GONE_AFTER => (&mut self.last_absent, ABSENT_INTERVAL),
-            _ => (&mut self.last_gone, GONE_INTERVAL),
+        let silence = now - peer.since;
+        if silence < ABSENT_AFTER {
+            return Turn::Full;
+        }
+        if now < peer.next_turn {
+            return Turn::Later(peer.next_turn);
+        }
+        peer.next_turn = if silence < GONE_AFTER {
+            self.absent.add_turn(ABSENT_INTERVAL, now)
+        } else {
+            self.gone.add_turn(GONE_INTERVAL, now)
         };
-        peer.next_turn =
-            last.unwrap_or(now).clamp(now, now + interval * MAX_TURNS_AHEAD) + interval;
-        *last = Some(peer.next_turn);
         if now - peer.last_full_dial < FULL_DIAL_INTERVAL {
             return Turn::Short;
         }
@@ -111,8 +131,11 @@ impl Schedule {
         let was_absent =
             self.peers.remove(peer).is_some_and(|peer| now - peer.since >= ABSENT_AFTER);
         if was_absent {
-            self.peers.values_mut().for_each(|other| other.next_turn = other.next_turn.min(now));
-            (self.last_absent, self.last_gone) = (None, None);
+            for other in self.peers.values_mut() {
+                other.next_turn = other.next_turn.min(now);
+            }
+            self.absent = Queue::default();
+            self.gone = Queue::default();
         }
         was_absent
     }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use iroh::dns::{BoxIter, DnsError, DnsResolver, Resolver, TxtRecordData};
 use nostr_gateway_protocol::is_onion;
 
-/// Callers have shorter ones.
+/// The inner resolver needs a timeout. This one is never reached, because all callers have shorter ones.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Lookup<T> = BoxFuture<'static, Result<BoxIter<T>, DnsError>>;

@@ -176,8 +176,8 @@ impl PrivateTopicActor {
                     (rounds_done, next_round_at) = (0, Instant::now());
                     no_renewal_before = Instant::now() + RENEW_DELAY;
                 }
-                () = private_topic.near.notified() => inbound.push_update(parts.state.neighbors()),
-                () = private_topic.far.notified() => {
+                () = private_topic.tell_neighbors.notified() => inbound.push_update(parts.state.neighbors()),
+                () = private_topic.tell_members.notified() => {
                     inbound.push_update(parts.state.neighbors());
                     inbound.push_update(members(private_topic));
                 }
@@ -185,7 +185,7 @@ impl PrivateTopicActor {
                     let head = *parts.reader.head().borrow();
                     writers.remove_former_guests(head);
                     if introductions.update(private_topic) {
-                        private_topic.far.notify_one();
+                        private_topic.tell_members.notify_one();
                     }
                 }
                 Ok(()) = neighbor_count.changed() => announce_if_needed(private_topic, &mut swarms),

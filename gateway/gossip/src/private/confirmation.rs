@@ -1,4 +1,7 @@
 //! Decides whether the roster is known to be the newest, so that events may be sent, and when to sign it again.
+//!
+//! The roster is the admin's signed list of members. A gateway with an old one could send events to a member that was
+//! removed since. So it pauses while it is in doubt, until members or its operator confirm the roster.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,7 +13,7 @@ use nostr_gateway_protocol::private::{
 };
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{PrivateTopic, PrivateTopicError, member};
+use super::{PrivateTopic, PrivateTopicError, member, removals::ChangeSource};
 
 /// Other members that must have the same roster for it to count after it has expired. One is not enough,
 /// because it may be the one that was excluded since.
@@ -60,8 +63,10 @@ impl PrivateTopic {
             Some(Pause::Disputed)
         } else if epochs.is_outdated() {
             Some(Pause::Outdated)
+        } else if !self.is_recent() {
+            Some(Pause::Expired)
         } else {
-            (!self.is_recent()).then_some(Pause::Expired)
+            None
         }
     }
 
@@ -69,11 +74,12 @@ impl PrivateTopic {
         self.pause().is_none()
     }
 
-    /// A gateway that is back from a backup fetches the history while it is paused.
+    /// Whether this gateway may fetch from members. One that is back from a backup fetches the history while it is paused.
     pub fn may_request(&self) -> bool {
         self.epochs.load().is_unconfirmed() || self.is_confirmed()
     }
 
+    /// Tells the pipeline whether the topic is paused, and whether it has its history.
     pub(super) fn report_progress(&self) {
         let is_catching_up = self.keep.details().is_catching_up;
         let epochs = self.epochs.load();
@@ -94,7 +100,8 @@ impl PrivateTopic {
         self.mark_seen([peer]);
         self.refusals.lock().record_acceptance(peer);
         let epochs = self.epochs.load_full();
-        if self.keep.details().epochs.insert(peer.to_string(), epoch.number) != Some(epoch.number) {
+        let previous = self.keep.details().epochs.insert(peer.to_string(), epoch.number);
+        if previous != Some(epoch.number) {
             self.unsaved.notify_one();
         }
         if epochs.is_member(self.me) {
@@ -102,33 +109,41 @@ impl PrivateTopic {
         }
         if epochs.is_unconfirmed() && epochs.is_confirmed_by(&self.met.lock()) {
             let met = self.met.lock().clone();
-            self.change(false, move |epochs, _| epochs.confirm_by(&met)).await?;
+            self.change(ChangeSource::Report, move |epochs, _| epochs.confirm_by(&met)).await?;
         }
         Ok(())
     }
 
     /// Records that this gateway has all events of a peer.
     pub fn record_reconciled(&self, peer: &EndpointId) {
-        if self.is_confirmed()
-            && self.is_member(member(peer))
-            && std::mem::take(&mut self.keep.details().is_catching_up)
-        {
+        if !self.is_confirmed() || !self.is_member(member(peer)) {
+            return;
+        }
+        let mut details = self.keep.details();
+        if details.is_catching_up {
+            details.is_catching_up = false;
             self.unsaved.notify_one();
         }
     }
 
-    /// The operator's decision to go on.
+    /// Applies the operator's decision to go on. The outputs are empty, unless it is refused.
     pub(super) async fn confirm(
         self: &Arc<Self>,
         remove: BTreeSet<MemberId>,
         keep: BTreeSet<MemberId>,
         is_caught_up: bool,
     ) -> Result<Vec<Output>, PrivateTopicError> {
-        let outputs =
-            self.change(true, move |epochs, moment| epochs.confirm(remove, &keep, moment)).await?;
+        let outputs = self
+            .change(ChangeSource::Command, move |epochs, moment| {
+                epochs.confirm(remove, &keep, moment)
+            })
+            .await?;
         if outputs.is_empty() {
             self.keep.details().confirmed_at = unix_now();
-            self.keep.details().is_catching_up &= !is_caught_up && !self.others().is_empty();
+            // Without other members, no history can come.
+            if is_caught_up || self.others().is_empty() {
+                self.keep.details().is_catching_up = false;
+            }
             self.disputes.lock().clear();
             self.report_progress();
             self.changed.notify_one();
@@ -145,8 +160,11 @@ impl PrivateTopic {
 
     /// When the roster expires, in Unix seconds. `None` if there is none, or no limit.
     pub fn valid_until(&self) -> Option<u64> {
+        if self.max_roster_age_s == 0 {
+            return None;
+        }
         let issued_at = self.epochs.load().roster()?.header().issued_at;
-        (self.max_roster_age_s > 0).then(|| issued_at.saturating_add(self.max_roster_age_s))
+        Some(issued_at.saturating_add(self.max_roster_age_s))
     }
 
     /// Whether the epoch is known to be the newest, so that events may be sent in it. A gateway that was away
@@ -155,16 +173,18 @@ impl PrivateTopic {
         let now = unix_now();
         // In both directions, so that a wrong clock cannot extend the time by more than this.
         let is_recent = |at: u64| now.abs_diff(at) < self.max_roster_age_s;
-        let is_valid = |end: u64| is_recent(end - self.max_roster_age_s);
-        if self.is_admin()
-            || self.valid_until().is_none_or(is_valid)
-            || Some(self.keep.details().confirmed_at).is_some_and(|at| at > 0 && is_recent(at))
-        {
+        let epochs = self.epochs.load();
+        let Some(roster) = epochs.roster() else { return true };
+        if self.is_admin() || self.max_roster_age_s == 0 || is_recent(roster.header().issued_at) {
             return true;
         }
-        // Not those admitted since, because an excluded member can admit endpoints with an old invite.
-        let epochs = self.epochs.load();
-        let listed = epochs.roster().into_iter().flat_map(|roster| roster.body().members.keys());
+        let confirmed_at = self.keep.details().confirmed_at;
+        if confirmed_at > 0 && is_recent(confirmed_at) {
+            return true;
+        }
+        // Recently met members confirm it too. Only listed ones count, because an excluded member can admit
+        // endpoints with an old invite.
+        let listed = roster.body().members.keys();
         let others: Vec<_> = listed.filter(|member| **member != self.me).copied().collect();
         let seen = self.keep.seen();
         let recent =
@@ -175,11 +195,11 @@ impl PrivateTopic {
     /// When this gateway, as an admin, should sign the roster again, in Unix seconds.
     pub fn renew_at(&self) -> Option<u64> {
         let epochs = self.epochs.load();
-        let issued_at = epochs
-            .roster()
-            .filter(|_| epochs.is_admin() && !epochs.is_unconfirmed())?
-            .header()
-            .issued_at;
+        if !epochs.is_admin() || epochs.is_unconfirmed() {
+            return None;
+        }
+        let issued_at = epochs.roster()?.header().issued_at;
+        // Early, so that an admin can be offline for most of the roster's lifetime.
         let after = match self.max_roster_age_s {
             0 => RENEW_AFTER_S,
             max => max.div_ceil(4).min(RENEW_AFTER_S),

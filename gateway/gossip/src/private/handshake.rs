@@ -6,7 +6,7 @@ use std::sync::Arc;
 use iroh::endpoint::{Connection, ReadError, ReadExactError, RecvStream, SendStream};
 use nostr_gateway_protocol::private::{
     MemberId,
-    derive::{TopicKey, introduction_key, recovery_key},
+    derive::{introduction_key, recovery_key},
     epochs::{EpochId, Input, Output, Refusal},
     message::{Handover, MAX_HELLO_BYTES, MAX_MESSAGE_BYTES, Message, Position},
     proof::{Binding, Role},
@@ -90,26 +90,21 @@ pub async fn respond(
         };
         let role = Role::Responder;
         let binding = binding(connection, private_registry.me(), role)?;
-        let keys = [
-            |_: &_, key: &TopicKey| key.clone(),
-            |topic: &_, _: &_| recovery_key(topic),
-            introduction_key,
-        ];
-        let private_topic =
-            match (keys.map(|key| private_registry.find(&binding, &tag, key)), admission) {
-                ([Some(topic), ..], _) => topic,
-                ([_, Some(topic), _], Some(admission)) => {
-                    return recovery::respond(&topic, &binding, admission, send)
-                        .await
-                        .map(|()| None);
-                }
-                ([.., Some(topic)], _) => {
-                    return introduction::exchange(&topic, binding.initiator, send, receive)
-                        .await
-                        .map(|()| None);
-                }
-                _ => return Err(HandshakeError::Unknown),
-            };
+        // The key behind the tag says which exchange the peer wants. All are tried, whichever matches.
+        let for_handshake = private_registry.find(&binding, &tag, |_, key| key.clone());
+        let for_recovery = private_registry.find(&binding, &tag, |topic, _| recovery_key(topic));
+        let for_introduction = private_registry.find(&binding, &tag, introduction_key);
+        let Some(private_topic) = for_handshake else {
+            if let Some(topic) = for_recovery
+                && let Some(admission) = admission
+            {
+                recovery::respond(&topic, &binding, admission, send).await?;
+            } else {
+                let topic = for_introduction.ok_or(HandshakeError::Unknown)?;
+                introduction::exchange(&topic, binding.initiator, send, receive).await?;
+            }
+            return Ok(None);
+        };
         if !private_topic.welcomes(binding.initiator, admission.as_ref()) {
             if private_topic.keep.details().was_restored {
                 private_topic.caller.send_replace(Some(binding.initiator));
@@ -176,7 +171,7 @@ impl Handshake<'_> {
         if self.private_topic.is_member(self.peer) {
             let epochs = self.private_topic.epochs.load_full();
             if self.private_topic.name_members(&epochs, admission.iter(), Default::default()) {
-                self.private_topic.far.notify_one();
+                self.private_topic.tell_members.notify_one();
             }
             Ok(self.private_topic.record_proof(self.peer, newest).await?)
         } else {

@@ -1,5 +1,7 @@
-//! Tells a member which authors write from this gateway, who reads at it, and the names from the admin. It has a tag of its own,
-//! so earlier releases take it for an unknown topic.
+//! Exchanges what members know of the people in a topic: the authors that write from each gateway, its readers, and
+//! the names that the admin has given.
+//!
+//! The stream begins with a tag of its own, so earlier releases take it for an unknown topic.
 
 use std::collections::BTreeSet;
 
@@ -37,14 +39,15 @@ pub(super) async fn initiate(
     let calling = async {
         let (mut send, mut receive) = connection.open_bi().await.map_err(broken)?;
         let binding = binding(connection, topic.me, Role::Initiator)?;
-        let tag =
-            binding.tag(&topic.topic, &introduction_key(&topic.topic, &topic.key), Role::Initiator);
+        let key = introduction_key(&topic.topic, &topic.key);
+        let tag = binding.tag(&topic.topic, &key, Role::Initiator);
         write(&mut send, &Message::Hello { tag, admission: None }).await?;
         exchange(topic, binding.responder, &mut send, &mut receive).await
     };
     timeout(HANDSHAKE_TIMEOUT, calling).await.unwrap_or(Err(HandshakeError::Slow))
 }
 
+/// Sends this gateway's introduction, and records that of the peer. Both sides do the same.
 pub(super) async fn exchange(
     topic: &PrivateTopic,
     peer: MemberId,
@@ -54,52 +57,65 @@ pub(super) async fn exchange(
     if !topic.is_member(peer) {
         return Err(HandshakeError::Unknown);
     }
-    let mut own = Introduction {
-        disputed: topic.epochs.load().disputed().iter().map(MemberId::to_string).collect(),
-        ..Introduction::default()
-    };
-    if topic.is_confirmed() {
-        own.readers = Some(topic.own_readers());
-        let details = topic.keep.details();
-        own.writers = details.writers.get(&topic.me.to_string()).cloned().unwrap_or_default();
-        own.names = details.names.clone();
-    }
-    send.write_all(&serde_json::to_vec(&own).map_err(broken)?).await.map_err(broken)?;
+    let local = serde_json::to_vec(&topic.introduction()).map_err(broken)?;
+    send.write_all(&local).await.map_err(broken)?;
     send.finish().map_err(broken)?;
     let bytes = receive.read_to_end(MAX_BYTES).await.map_err(broken)?;
-    let Introduction { mut writers, names, disputed, readers } =
+    let remote: Introduction =
         serde_json::from_slice(&bytes).map_err(|_| HandshakeError::Malformed)?;
-    writers.truncate(MAX_WRITERS);
     if topic.is_admin() {
-        let mut members = topic.epochs.load().members();
+        topic.record_disputes(peer, &remote.disputed);
+    }
+    topic.record_people(peer, remote.writers, remote.readers);
+    topic.report_room();
+    topic.take_names(remote.names);
+    Ok(())
+}
+
+impl PrivateTopic {
+    /// During a pause it names no people, because the peer may have been removed.
+    fn introduction(&self) -> Introduction {
+        let disputed = self.epochs.load().disputed().iter().map(MemberId::to_string).collect();
+        if !self.is_confirmed() {
+            return Introduction { disputed, ..Introduction::default() };
+        }
+        let readers = Some(self.own_readers());
+        let details = self.keep.details();
+        let writers = details.writers.get(&self.me.to_string()).cloned().unwrap_or_default();
+        Introduction { writers, names: details.names.clone(), disputed, readers }
+    }
+
+    /// Records which present members a peer knows as excluded, so that the admin can decide about them.
+    fn record_disputes(&self, peer: MemberId, disputed: &BTreeSet<String>) {
+        let mut members = self.epochs.load().members();
         members.retain(|id| disputed.contains(&id.to_string()));
-        let before = topic.disputes.lock().insert(peer, members.clone());
-        if !members.is_empty() && before != Some(members) {
-            tracing::warn!(topic = %topic.name(), "a member has paused, because it says that a removed one is listed again; see `nostr-gateway topic members`");
+        let previous = self.disputes.lock().insert(peer, members.clone());
+        if !members.is_empty() && previous != Some(members) {
+            tracing::warn!(
+                topic = %self.name(),
+                "a member has paused, because it says that a removed one is listed again; \
+                    see `nostr-gateway topic members`"
+            );
         }
     }
-    let mut details = topic.keep.details();
-    // A paused member reports neither writers nor readers.
-    if (readers.is_some() || !writers.is_empty())
-        && details.writers.insert(peer.to_string(), writers.clone()) != Some(writers)
-    {
-        topic.unsaved.notify_one();
+
+    fn record_people(&self, peer: MemberId, mut writers: Vec<PublicKey>, readers: Option<Readers>) {
+        // A paused member reports neither, and its last report stays.
+        if writers.is_empty() && readers.is_none() {
+            return;
+        }
+        writers.truncate(MAX_WRITERS);
+        let id = peer.to_string();
+        let mut details = self.keep.details();
+        if details.writers.get(&id) != Some(&writers) {
+            details.writers.insert(id.clone(), writers);
+            self.unsaved.notify_one();
+        }
+        if let Some(readers) = readers.map(Readers::checked)
+            && details.readers.get(&id) != Some(&readers)
+        {
+            details.readers.insert(id, readers);
+            self.unsaved.notify_one();
+        }
     }
-    if let Some(readers) = readers.map(Readers::checked)
-        && details.readers.insert(peer.to_string(), readers.clone()) != Some(readers)
-    {
-        topic.unsaved.notify_one();
-    }
-    drop(details);
-    topic.report_room();
-    let mut details = topic.keep.details();
-    if names.replace(&details.names, &topic.topic) {
-        let earlier = std::mem::replace(&mut details.names, names);
-        drop(details);
-        // Another gateway of the admin may lack some.
-        topic.name_members(&topic.epochs.load(), [].iter(), earlier.names);
-        topic.unsaved.notify_one();
-        topic.near.notify_one();
-    }
-    Ok(())
 }

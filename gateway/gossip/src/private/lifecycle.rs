@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 use super::{
     MemberList, member,
     persistence::{self, Details, TopicPersistence},
-    removals::RemovalSource,
+    removals::ChangeSource,
     state::{PrivateStatus, PrivateTopic, with_moment},
 };
 use crate::{
@@ -382,8 +382,7 @@ impl Membership {
         private_topic.report_room();
         // A restore may have brought back events of members that were removed since.
         let epochs = private_topic.epochs.load_full();
-        if let Err(error) =
-            private_topic.apply_removals(&epochs, false, RemovalSource::Report).await
+        if let Err(error) = private_topic.apply_removals(&epochs, false, ChangeSource::Report).await
         {
             tracing::error!(topic = %name, %error, "cannot withdraw the events of removed members");
         }

@@ -1,6 +1,6 @@
-//! Knows the members of a topic as people: their names and authors, and what they have heard.
+//! Lists the members of a topic for `topic members`: their names, their authors, and the removals that they may lack.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nostr_gateway_pipeline::SavedPrivateTopic;
 use nostr_gateway_protocol::{
@@ -24,7 +24,7 @@ pub struct MemberList {
     pub paused: Option<String>,
     pub catching_up: bool,
     pub members: Vec<MemberStatus>,
-    /// Only those that a member may not have heard of.
+    /// The removals that some member may not have heard of.
     pub removals: Vec<Removal>,
     /// The invites that no gateway is known to have used up.
     pub open_invites: Vec<OpenInvite>,
@@ -50,7 +50,7 @@ pub struct MemberStatus {
     pub writers: Vec<String>,
     pub online: bool,
     pub last_seen: Option<u64>,
-    /// It has proven that to this gateway.
+    /// It has proven to this gateway that it has the current secret.
     pub has_secret: bool,
     /// It was removed, but is listed again. An admin may have only the word of a member for that.
     pub disputed: bool,
@@ -66,6 +66,7 @@ pub struct MemberStatus {
 pub struct Removal {
     id: String,
     pub name: String,
+    /// The members that may still send to the removed one.
     pub uninformed: Vec<String>,
 }
 
@@ -88,7 +89,8 @@ fn open_invites(epochs: &Epochs, details: &Details) -> Vec<OpenInvite> {
     let mut open = Vec::new();
     for (key, uses) in epochs.roster().iter().flat_map(|roster| &roster.body().invites) {
         let once = *uses == Uses::Once;
-        if !once || epochs.admitted().all(|admission| admission.invite != *key) {
+        let is_used_up = once && epochs.admitted().any(|admission| admission.invite == *key);
+        if !is_used_up {
             open.push(OpenInvite { holder: details.invited.get(&hex::encode(key)).cloned(), once });
         }
     }
@@ -101,88 +103,126 @@ impl PrivateTopic {
         let details = self.keep.details();
         self.others()
             .into_iter()
-            .filter(|id| details.epochs.get(&id.to_string()) < Some(&epoch))
+            .filter(|id| details.epochs.get(&id.to_string()).is_none_or(|proven| *proven < epoch))
             .collect()
     }
 
-    /// The operator's `own` names of peers override those of the admin.
+    /// The operator's `own_names` for peers override those of the admin.
     pub(super) fn member_list(
         &self,
         neighbors: &[MemberId],
-        own: &BTreeMap<String, String>,
+        own_names: &BTreeMap<String, String>,
     ) -> MemberList {
-        let (epochs, details) = (self.epochs.load(), self.keep.details().clone());
-        let (seen, mut disputed) = (self.keep.seen().clone(), epochs.disputed());
-        disputed.extend(
-            self.disputes
-                .lock()
-                .iter()
-                .filter(|(by, _)| epochs.is_member(**by))
-                .flat_map(|(_, ids)| ids),
-        );
-        let name = |id: MemberId| {
-            own.get(&id.to_string()).or(details.names.names.get(&id.to_string())).cloned()
+        let epochs = self.epochs.load();
+        let details = self.keep.details().clone();
+        let disputed = self.disputed_members(&epochs);
+        let view = MemberView {
+            topic: self,
+            epochs: &epochs,
+            details: &details,
+            neighbors,
+            own_names,
+            disputed,
         };
-        let short_id = |id: MemberId| id.to_string()[..SHORT_ID_CHARS].to_owned();
-        let label = |id| name(id).unwrap_or_else(|| short_id(id));
-        let mut ids = epochs.members();
-        ids.extend(epochs.roster().map(|_| self.me));
-        let members = ids.into_iter().map(|member| {
-            let (id, is_self) = (member.to_string(), member == self.me);
-            let online = is_self || neighbors.contains(&member);
-            MemberStatus {
-                short_id: short_id(member),
-                name: name(member),
-                is_self,
-                is_admin: if is_self { epochs.is_admin() } else { details.names.signer == id },
-                writers: details
-                    .writers
-                    .get(&id)
-                    .into_iter()
-                    .flatten()
-                    .map(PublicKey::npub)
-                    .collect(),
-                online,
-                last_seen: online.then(unix_now).or(seen.get(&member).copied()),
-                has_secret: is_self
-                    || details.epochs.get(&id).copied()
-                        == self.publishes_in().map(|epoch| epoch.number),
-                disputed: disputed.contains(&member),
-                readers: if is_self {
-                    Some(self.own_readers())
-                } else {
-                    details.readers.get(&id).cloned()
-                },
-                refuses: !online && self.refusals.lock().is_refused_by(member),
-                id,
-            }
-        });
-        let removals = epochs
-            .exclusions()
-            .iter()
-            .filter(|(id, _)| !epochs.is_member(**id))
-            .filter_map(|(id, exclusion)| {
-                let was_member = |id: &MemberId| {
-                    epochs.member_since(*id).is_some_and(|since| since <= exclusion.issued_at)
-                };
-                let uninformed = Vec::from_iter(
-                    self.members_before(exclusion.epoch).into_iter().filter(was_member).map(label),
-                );
-                (!uninformed.is_empty()).then(|| Removal {
-                    id: id.to_string(),
-                    name: label(*id),
-                    uninformed,
-                })
-            });
+        let is_admitted = epochs.roster().is_some();
+        let mut members = epochs.members();
+        if is_admitted {
+            members.insert(self.me);
+        }
         MemberList {
             is_admin: epochs.is_admin(),
-            is_admitted: epochs.roster().is_some(),
+            is_admitted,
             paused: self.pause().map(|pause| pause.text().to_owned()),
             catching_up: details.is_catching_up,
-            members: members.collect(),
-            removals: removals.collect(),
+            members: members.into_iter().map(|member| view.status(member)).collect(),
+            removals: view.removals(),
             open_invites: open_invites(&epochs, &details),
             not_accepted: self.not_accepted().map(str::to_owned),
         }
     }
+
+    /// The members that this gateway, or another present member, knows as removed.
+    fn disputed_members(&self, epochs: &Epochs) -> BTreeSet<MemberId> {
+        let mut disputed = epochs.disputed();
+        for (reporter, members) in self.disputes.lock().iter() {
+            if epochs.is_member(*reporter) {
+                disputed.extend(members);
+            }
+        }
+        disputed
+    }
+}
+
+/// What is known about the members at one moment.
+struct MemberView<'a> {
+    topic: &'a PrivateTopic,
+    epochs: &'a Epochs,
+    details: &'a Details,
+    neighbors: &'a [MemberId],
+    own_names: &'a BTreeMap<String, String>,
+    disputed: BTreeSet<MemberId>,
+}
+
+impl MemberView<'_> {
+    fn name(&self, member: MemberId) -> Option<String> {
+        let id = member.to_string();
+        self.own_names.get(&id).or(self.details.names.names.get(&id)).cloned()
+    }
+
+    fn name_or_id(&self, member: MemberId) -> String {
+        self.name(member).unwrap_or_else(|| short_id(member))
+    }
+
+    fn status(&self, member: MemberId) -> MemberStatus {
+        let Self { topic, epochs, details, .. } = self;
+        let id = member.to_string();
+        let is_self = member == topic.me;
+        let online = is_self || self.neighbors.contains(&member);
+        let last_seen =
+            if online { Some(unix_now()) } else { topic.keep.seen().get(&member).copied() };
+        let writers = details.writers.get(&id).into_iter().flatten();
+        let readers =
+            if is_self { Some(topic.own_readers()) } else { details.readers.get(&id).cloned() };
+        let current_epoch = topic.publishes_in().map(|epoch| epoch.number);
+        MemberStatus {
+            short_id: short_id(member),
+            name: self.name(member),
+            is_self,
+            is_admin: if is_self { epochs.is_admin() } else { details.names.signer == id },
+            writers: writers.map(PublicKey::npub).collect(),
+            online,
+            last_seen,
+            has_secret: is_self || details.epochs.get(&id).copied() == current_epoch,
+            disputed: self.disputed.contains(&member),
+            readers,
+            refuses: !online && topic.refusals.lock().is_refused_by(member),
+            id,
+        }
+    }
+
+    fn removals(&self) -> Vec<Removal> {
+        let mut removals = Vec::new();
+        for (&removed, exclusion) in self.epochs.exclusions() {
+            if self.epochs.is_member(removed) {
+                continue;
+            }
+            let mut uninformed = self.topic.members_before(exclusion.epoch);
+            // A member that has joined later never knew the removed one.
+            uninformed.retain(|id| {
+                self.epochs.member_since(*id).is_some_and(|since| since <= exclusion.issued_at)
+            });
+            if !uninformed.is_empty() {
+                removals.push(Removal {
+                    id: removed.to_string(),
+                    name: self.name_or_id(removed),
+                    uninformed: uninformed.into_iter().map(|id| self.name_or_id(id)).collect(),
+                });
+            }
+        }
+        removals
+    }
+}
+
+fn short_id(member: MemberId) -> String {
+    member.to_string()[..SHORT_ID_CHARS].to_owned()
 }

@@ -1,6 +1,9 @@
-//! Joins a topic with nothing but its admin key. Any gateway may be asked: only a member recognizes the tag.
+//! Joins a topic with nothing but its admin key, after the admin's machine was lost.
+//!
+//! The gateway signs its own admission, and sends it with a tag that is derived from the topic. A member answers with
+//! the topic's secrets. Any gateway may be asked, because only a member recognizes the tag.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::{
@@ -26,6 +29,7 @@ use zeroize::Zeroizing;
 
 use super::{
     HandshakeError, PrivateTopic, member,
+    removals::ChangeSource,
     stream::{HANDSHAKE_TIMEOUT, binding, broken, write},
 };
 use crate::{Membership, TopicError};
@@ -44,50 +48,50 @@ impl Membership {
         name: Option<TopicName>,
     ) -> Result<TopicName, TopicError> {
         let linked = link.map(|link| self.add_addresses(&link)).transpose()?;
-        let ask = async |peer: EndpointId| {
-            let connection = self.launcher.connections.connect(peer).await.ok()?;
-            timeout(HANDSHAKE_TIMEOUT, request(key, self.private_registry.me(), &connection))
-                .await
-                .ok()?
-        };
-        let search = async {
-            loop {
-                let mut peers = Vec::from_iter(
-                    self.registry.all().iter().flat_map(|topic| topic.state.neighbors()),
-                );
-                peers.extend(self.launcher.configured.iter().copied().chain(linked));
-                peers.sort();
-                peers.dedup();
-                let mut answers = FuturesUnordered::from_iter(peers.into_iter().map(&ask));
-                while let Some(answer) = answers.next().await {
-                    if let Some(invite) = answer {
-                        return invite;
-                    }
-                }
-                sleep(SEARCH_INTERVAL).await;
-            }
-        };
+        let search = self.search_member(key, linked);
         let invite = timeout(SEARCH_TIMEOUT, search).await.map_err(|_| TopicError::NoMember)?;
-        Ok(self.join_by_invite(Box::new(invite), name).await?.0)
+        let (name, ..) = self.join_by_invite(Box::new(invite), name).await?;
+        Ok(name)
+    }
+
+    /// Asks all known peers again and again, until one answers.
+    async fn search_member(&self, key: &AdminKey, linked: Option<EndpointId>) -> Invite {
+        loop {
+            let mut peers = BTreeSet::from_iter(linked);
+            peers.extend(self.launcher.configured.iter().copied());
+            for topic in self.registry.all() {
+                peers.extend(topic.state.neighbors());
+            }
+            let mut answers: FuturesUnordered<_> =
+                peers.into_iter().map(|peer| self.ask_for_recovery(key, peer)).collect();
+            while let Some(answer) = answers.next().await {
+                if let Some(invite) = answer {
+                    return invite;
+                }
+            }
+            sleep(SEARCH_INTERVAL).await;
+        }
+    }
+
+    async fn ask_for_recovery(&self, key: &AdminKey, peer: EndpointId) -> Option<Invite> {
+        let connection = self.launcher.connections.connect(peer).await.ok()?;
+        let answer = request(key, self.private_registry.me(), &connection);
+        timeout(HANDSHAKE_TIMEOUT, answer).await.ok()?
     }
 }
 
 /// Asks a peer to admit this gateway. The result is an invite whose key is the admin key.
 async fn request(key: &AdminKey, me: MemberId, connection: &Connection) -> Option<Invite> {
     let (mut send, mut receive) = connection.open_bi().await.ok()?;
-    let (topic, binding) = (key.topic(), binding(connection, me, Role::Initiator).ok()?);
-    let (mut admission, tag_key) = (Admission::sign(&topic, &key.key, me), recovery_key(&topic));
-    // With the public key, a stranger could guess the name.
+    let topic = key.topic();
+    let binding = binding(connection, me, Role::Initiator).ok()?;
+    let mut admission = Admission::sign(&topic, &key.key, me);
+    let tag_key = recovery_key(&topic);
+    // This field is the admin's public key, with which any peer could guess the topic's name. A member fills it in.
     admission.invite = [0; 32];
-    write(
-        &mut send,
-        &Message::Hello {
-            tag: binding.tag(&topic, &tag_key, Role::Initiator),
-            admission: Some(admission),
-        },
-    )
-    .await
-    .ok()?;
+    let tag = binding.tag(&topic, &tag_key, Role::Initiator);
+    write(&mut send, &Message::Hello { tag, admission: Some(admission) }).await.ok()?;
+
     let answer = Zeroizing::new(receive.read_to_end(ANSWER_BYTES).await.ok()?);
     let (tag, rest) = answer.split_first_chunk()?;
     binding.find(tag, Role::Responder, [(&topic, &tag_key)])?;
@@ -107,28 +111,34 @@ async fn request(key: &AdminKey, me: MemberId, connection: &Connection) -> Optio
 pub(super) async fn renew(topic: &PrivateTopic, connection: &Connection) {
     let is_known =
         topic.is_member(topic.me) && topic.met.lock().contains(&member(&connection.remote_id()));
-    if let Some(key) = topic.admin_key().filter(|_| topic.epochs.load().is_recovered() && !is_known)
+    if !is_known
+        && topic.epochs.load().is_recovered()
+        && let Some(key) = topic.admin_key()
     {
         request(&key, topic.me, connection).await;
     }
 }
 
+/// Admits a gateway that has proven the admin key, and sends it the secrets.
 pub(super) async fn respond(
     topic: &Arc<PrivateTopic>,
     binding: &Binding,
     mut admission: Admission,
     send: &mut SendStream,
 ) -> Result<(), HandshakeError> {
-    (admission.invite, admission.member) = (topic.topic.admin, binding.initiator);
-    let (epoch, secret) = Arc::unwrap_or_clone(topic.epochs.load_full())
-        .admit_admin(admission)
-        .ok_or(HandshakeError::Unknown)?;
+    admission.invite = topic.topic.admin;
+    admission.member = binding.initiator;
+    // Checked on a copy, so that an invalid or repeated request causes no write.
+    let mut copy = Arc::unwrap_or_clone(topic.epochs.load_full());
+    let (epoch, secret) = copy.admit_admin(admission).ok_or(HandshakeError::Unknown)?;
     if !topic.is_member(admission.member) {
-        topic
-            .change(false, move |epochs, _| {
-                Vec::from_iter(epochs.admit_admin(admission).map(|_| Output::Persist))
-            })
-            .await?;
+        let admitted = topic.change(ChangeSource::Report, move |epochs, _| {
+            match epochs.admit_admin(admission) {
+                Some(_) => vec![Output::Persist],
+                None => Vec::new(),
+            }
+        });
+        admitted.await?;
     }
     let tag = binding.tag(&topic.topic, &recovery_key(&topic.topic), Role::Responder);
     let answer = Zeroizing::new(

@@ -11,9 +11,9 @@ use super::{PrivateTopic, PrivateTopicError};
 /// The largest expected difference between this clock and the admin's, in seconds.
 const MAX_CLOCK_SKEW_S: u64 = 86_400;
 
-/// How this gateway learns of removals.
+/// How this gateway learns of a change, and so of the removals in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RemovalSource {
+pub(super) enum ChangeSource {
     /// Its operator or its plugin removes a member now.
     Command,
     /// They may have happened at any earlier time.
@@ -26,13 +26,13 @@ impl PrivateTopic {
         &self,
         next: &Epochs,
         was_unconfirmed: bool,
-        source: RemovalSource,
+        source: ChangeSource,
     ) -> Result<(), PrivateTopicError> {
         let mut removed = Vec::new();
         for (member, removed_at) in next.removed() {
             let suspect_since = if was_unconfirmed || next.is_unconfirmed() {
                 0
-            } else if source == RemovalSource::Command {
+            } else if source == ChangeSource::Command {
                 u64::MAX
             } else {
                 removed_at.saturating_sub(MAX_CLOCK_SKEW_S)

@@ -71,7 +71,7 @@ impl PrivateTopic {
             drop(details);
             self.report_room();
             self.unsaved.notify_one();
-            self.far.notify_one();
+            self.tell_members.notify_one();
         }
     }
 

@@ -27,7 +27,7 @@ use tokio::sync::{Mutex, Notify, oneshot, watch};
 
 use super::{
     error::PrivateTopicError, persistence::TopicPersistence, refusals::Refusals,
-    removals::RemovalSource,
+    removals::ChangeSource,
 };
 use crate::discovery::dht_record::RecordKeys;
 
@@ -62,9 +62,9 @@ pub struct PrivateTopic {
     /// The swarms to be in may have changed.
     pub changed: Notify,
     /// Repeat the handshakes with the neighbors, to pass on a change.
-    pub near: Notify,
+    pub tell_neighbors: Notify,
     /// Start handshakes with all members, because this gateway made a change.
-    pub far: Notify,
+    pub tell_members: Notify,
 }
 
 /// A private topic, for `topic show`. Contains no secrets.
@@ -128,8 +128,8 @@ impl PrivateTopic {
             caller: Default::default(),
             unsaved: Notify::new(),
             withdrawn: Notify::new(),
-            near: Notify::new(),
-            far: Notify::new(),
+            tell_neighbors: Notify::new(),
+            tell_members: Notify::new(),
         })
     }
 
@@ -269,31 +269,33 @@ impl PrivateTopic {
     /// # Errors
     /// If the state cannot be saved. Then nothing has changed.
     pub async fn step(self: &Arc<Self>, input: Input) -> Result<Vec<Output>, PrivateTopicError> {
-        let far = matches!(input, Input::Command(_));
-        self.change(far, |epochs, moment| epochs.step(input, moment)).await
+        let source = match input {
+            Input::Command(_) => ChangeSource::Command,
+            _ => ChangeSource::Report,
+        };
+        self.change(source, |epochs, moment| epochs.step(input, moment)).await
     }
 
-    /// Like [`Self::step`]. With `far`, all members hear of it, and not only the neighbors.
+    /// Like [`Self::step`]. All members hear of a change by command, and only the neighbors of any other.
     pub(super) async fn change(
         self: &Arc<Self>,
-        far: bool,
+        source: ChangeSource,
         step: impl Step,
     ) -> Result<Vec<Output>, PrivateTopicError> {
         // A separate task completes the step even if the caller is cancelled. Otherwise the state on disk,
         // the state in memory and the swarms could differ, or a caller that is not polled could hold the
         // lock.
         let (done, stepped) = oneshot::channel();
-        let source = if far { RemovalSource::Command } else { RemovalSource::Report };
         let own = self.clone();
         self.tasks.spawn("step of a private topic", async move {
             let outputs = own.step_now(step, source).await;
-            let _ = done.send(outputs.map(|outputs| own.wake(outputs, far)));
+            let _ = done.send(outputs.map(|outputs| own.wake(outputs, source)));
         });
         stepped.await.unwrap_or(Err(PrivateTopicError::Stopping))
     }
 
     /// Notifies the topic's own task of the outputs that it handles. Returns the others.
-    fn wake(&self, mut outputs: Vec<Output>, far: bool) -> Vec<Output> {
+    fn wake(&self, mut outputs: Vec<Output>, source: ChangeSource) -> Vec<Output> {
         let (mut registry, mut spread) = (false, false);
         outputs.retain(|output| {
             match output {
@@ -308,7 +310,10 @@ impl PrivateTopic {
             self.changed.notify_one();
         }
         if spread {
-            if far { &self.far } else { &self.near }.notify_one();
+            match source {
+                ChangeSource::Command => self.tell_members.notify_one(),
+                ChangeSource::Report => self.tell_neighbors.notify_one(),
+            }
         }
         outputs
     }
@@ -316,7 +321,7 @@ impl PrivateTopic {
     async fn step_now(
         &self,
         step: impl Step,
-        source: RemovalSource,
+        source: ChangeSource,
     ) -> Result<Vec<Output>, PrivateTopicError> {
         let left = self.turn.lock().await;
         if *left {
@@ -456,8 +461,9 @@ mod tests {
         let private_topic = den();
         // The caller is dropped before anything has happened.
         assert!(private_topic.step(rotate()).now_or_never().is_none());
-        let woken =
-            async { tokio::join!(private_topic.changed.notified(), private_topic.far.notified()) };
+        let woken = async {
+            tokio::join!(private_topic.changed.notified(), private_topic.tell_members.notified())
+        };
         tokio::time::timeout(Duration::from_secs(30), woken).await.expect("it is woken");
         assert_eq!(private_topic.publishes_in().unwrap().number, 2);
     }

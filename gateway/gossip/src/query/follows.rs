@@ -12,6 +12,7 @@ use tokio::{
 
 use super::{
     Members,
+    members::RoundState,
     requester::{Neighbor, Purpose, failure},
     wanted::Wanted,
     wire::{ListChange, Query, Status},
@@ -50,16 +51,20 @@ pub(super) async fn run(neighbor: &Neighbor, members: &Members) {
     let mut quota = MAX_IDS_AT_FIRST;
     loop {
         while !neighbor.may_ask() {
-            members.record_round(neighbor.peer, 0, true);
+            members.record_round(neighbor.peer, RoundState::Failed);
             sleep(RETRY_INTERVAL).await;
         }
         let wanted = changes.borrow_and_update().clone();
         let version = wanted.version();
-        members.record_round(neighbor.peer, 0, false);
+        members.record_round(neighbor.peer, RoundState::Pending);
         let result = round(neighbor, &wanted, 0, Some(&changes), &mut asked, &mut quota).await;
         drop(wanted);
-        let answered = if matches!(result, Ok(true)) { version } else { 0 };
-        members.record_round(neighbor.peer, answered, result.is_err());
+        let state = match result {
+            Ok(true) => RoundState::Answered { version },
+            Ok(false) => RoundState::Pending,
+            Err(_) => RoundState::Failed,
+        };
+        members.record_round(neighbor.peer, state);
         quota = (quota + MAX_IDS_PER_ROUND).min(MAX_IDS_AT_FIRST);
         if let Err(error) = result {
             neighbor.report(&error);

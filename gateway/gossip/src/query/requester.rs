@@ -197,6 +197,11 @@ impl Neighbor {
         public_topics(registry, None).into_iter().filter(|topic| topics.contains(topic)).collect()
     }
 
+    /// The `created_at` from which on reconciliation brings the events of all these topics.
+    pub fn reconciled_since(&self, topics: &[TopicName]) -> u64 {
+        topics.iter().map(|topic| self.requester.sync.fetches_since(topic)).max().unwrap_or(0)
+    }
+
     /// The topic that requests name, and whose budget pays for events that are in no shared topic.
     pub fn topic(&self) -> Result<TopicName, WireError> {
         self.shared_topics().into_iter().next().ok_or_else(|| failure("no longer a neighbor"))
@@ -209,9 +214,18 @@ impl Neighbor {
     /// Whether the next batch may be fetched. Known authors are outside the neighbor's budget, but any event can
     /// claim to be from one.
     fn may_fetch(&self) -> Result<bool, WireError> {
-        let Requester { ingest, waste, .. } = &*self.requester;
-        let is_excessive = waste.lock().is_excessive(&self.peer);
-        Ok(!is_excessive || ingest.budgets().may_fetch(&self.topic()?, peer_id(&self.peer), true))
+        let is_excessive = self.requester.waste.lock().is_excessive(&self.peer);
+        Ok(!is_excessive || self.has_budget()?)
+    }
+
+    /// Whether the neighbor's budget has room for events of strangers.
+    pub fn has_budget(&self) -> Result<bool, WireError> {
+        let is_public = true;
+        Ok(self.requester.ingest.budgets().may_fetch(
+            &self.topic()?,
+            peer_id(&self.peer),
+            is_public,
+        ))
     }
 
     pub fn report(&self, error: &WireError) {
@@ -355,7 +369,7 @@ impl Neighbor {
                     let (ingest, json) = (ingest.clone(), event.json().clone());
                     let record =
                         tasks::blocking(move || ingest.record_refusal(&json, shared, &outcome));
-                    if !record.await.map_err(failure)? {
+                    if record.await.map_err(failure)?.is_err() {
                         return Err(WireError::Forged);
                     }
                 }

@@ -1,4 +1,7 @@
 //! The authors that peers are asked for. Each has a version, so one number tells what a peer has answered.
+//!
+//! For example, A and B are followed at version 1, and C at version 2. A peer that has answered version 1 is asked
+//! only for C. When a refusal of A's events ends, A gets version 3, and all peers are asked for A again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,13 +41,19 @@ impl Wanted {
 
     /// Replaces the authors. Returns whether anything has changed.
     fn set(&mut self, keys: &[PublicKey], is_released: impl Fn(&PublicKey) -> bool) -> bool {
-        let (next, mut authors) = (self.version() + 1, BTreeMap::new());
+        let next = self.version() + 1;
+        let mut authors = BTreeMap::new();
         for key in keys {
-            let version = self.authors.get(key).copied().filter(|_| !is_released(key));
-            authors.insert(*key, version.unwrap_or(next));
-            self.changed = self.changed.max(version.unwrap_or(next));
+            let version = match self.authors.get(key) {
+                Some(version) if !is_released(key) => *version,
+                _ => next,
+            };
+            authors.insert(*key, version);
+            self.changed = self.changed.max(version);
         }
-        std::mem::replace(&mut self.authors, Arc::new(authors)) != self.authors
+        let has_changed = *self.authors != authors;
+        self.authors = Arc::new(authors);
+        has_changed
     }
 }
 
@@ -57,7 +66,9 @@ pub(super) async fn run(requester: &Requester) {
         let keys = authors(requester, &follows).await;
         requester.wanted.send_if_modified(|wanted| {
             let previous = std::mem::replace(&mut wanted.follows, follows);
-            wanted.set(&keys, |_| false) || previous != wanted.follows
+            let is_released = |_: &PublicKey| false;
+            let has_other_authors = wanted.set(&keys, is_released);
+            has_other_authors || previous != wanted.follows
         });
         let release = tokio::select! {
             Ok(()) = changes.changed() => continue,
@@ -70,7 +81,8 @@ pub(super) async fn run(requester: &Requester) {
     }
 }
 
-/// The authors that peers may learn. A user who is no owner may have written only private events.
+/// The authors that peers may learn of. A user that is no owner counts only with a public event, because the key
+/// may be known only in private topics.
 async fn authors(requester: &Requester, follows: &Follows) -> Vec<PublicKey> {
     let owners = requester.ingest.budgets().owners();
     let (mut roots, users): (Vec<PublicKey>, Vec<PublicKey>) =

@@ -28,8 +28,7 @@ use crate::fetch::{
     wire::{COMPARE, WireError, encode_opening},
 };
 
-/// With one neighbor, no further range is compared after this many differences: in a part's common time, and
-/// in each time outside it.
+/// A period is not compared further after this many differences.
 const MAX_COUNTED: usize = 50_000;
 /// Bytes of the peer's quota that a frame uses up at least.
 const FRAME_COST: usize = 1_000;
@@ -38,21 +37,63 @@ const FRAME_COST: usize = 1_000;
 #[derive(Debug, Default)]
 pub struct Comparison {
     pub missing_here: HashSet<EventId>,
-    /// Those of them that a neighbor would not send, because they are too large or have expired.
+    /// Those of `missing_here` that a neighbor would not send, because they are too large or have expired.
     pub unsent: HashSet<EventId>,
     pub missing_there: HashSet<EventId>,
-    /// Not in the time that the side without them fetches.
+    /// Missing on one side, but outside the span of time that this side fetches.
     pub outside_window: HashSet<EventId>,
-    /// How many of this gateway's events the neighbor lacks that has most of them. `None` if that is unknown.
+    /// How many of this gateway's events the most complete neighbor lacks. `None` if that is unknown.
     pub fewest_lacked: Option<usize>,
-    /// There may be more.
+    /// Counting stopped at a limit, so there may be more differences.
     pub is_cut: bool,
     /// Neighbors that were compared, and those that do not support it or have failed.
     pub compared: usize,
     pub not_compared: usize,
 }
 
-/// Cuts all time at the bounds of two spans.
+impl Comparison {
+    fn add_neighbor(&mut self, one: Self) {
+        self.missing_here.extend(one.missing_here);
+        self.unsent.extend(one.unsent);
+        self.missing_there.extend(one.missing_there);
+        self.outside_window.extend(one.outside_window);
+        self.fewest_lacked = [self.fewest_lacked, one.fewest_lacked].into_iter().flatten().min();
+        self.is_cut |= one.is_cut;
+        self.compared += 1;
+    }
+}
+
+/// The differences in one period.
+#[derive(Default)]
+struct PeriodDifferences {
+    only_here: Vec<EventId>,
+    only_there: Vec<EventId>,
+    is_cut: bool,
+}
+
+/// Compares a period from its end backwards. One round covers only its newest part if it has too many events.
+async fn compare_period(
+    session: &mut InitiatorSession<'_>,
+    part: TopicPart,
+    mut rest: Span,
+) -> Result<PeriodDifferences, SyncError> {
+    let mut found = PeriodDifferences::default();
+    loop {
+        let (compared_from, difference) = session.compare(part, rest).await?;
+        found.only_here.extend(difference.have);
+        found.only_there.extend(difference.need);
+        if compared_from <= rest.from {
+            return Ok(found);
+        }
+        if found.only_here.len() + found.only_there.len() >= MAX_COUNTED {
+            found.is_cut = true;
+            return Ok(found);
+        }
+        rest.until = compared_from - 1;
+    }
+}
+
+/// Cuts all time at the bounds of two spans. Each period is then wholly inside or outside of each span.
 fn periods(one: Span, other: Span) -> Vec<Span> {
     let ends = [one.until, other.until].into_iter().filter_map(|until| until.checked_add(1));
     let mut starts = Vec::from_iter(ends.chain([0, one.from, other.from]));
@@ -72,16 +113,7 @@ impl SyncContext {
         let compare = |peer| timeout(SESSION_TIMEOUT, self.compare_with(&topic_sync, peer));
         for result in join_all(peers.into_iter().map(compare)).await {
             match result.unwrap_or(Err(SyncError::Slow)) {
-                Ok(one) => {
-                    all.missing_here.extend(one.missing_here);
-                    all.unsent.extend(one.unsent);
-                    all.missing_there.extend(one.missing_there);
-                    all.outside_window.extend(one.outside_window);
-                    all.fewest_lacked =
-                        all.fewest_lacked.into_iter().chain(one.fewest_lacked).min();
-                    all.is_cut |= one.is_cut;
-                    all.compared += 1;
-                }
+                Ok(one) => all.add_neighbor(one),
                 Err(error) => {
                     tracing::debug!(%topic, %error, "not compared with a neighbor");
                     all.not_compared += 1;
@@ -100,42 +132,42 @@ impl SyncContext {
         if !self.start.connections.serves_updates(&peer) {
             return Err(broken("it runs an older version"));
         }
-        let opened = request::open(&topic_sync.state, &self.reach(peer).await?).await;
+        let connection = self.reach(peer).await?;
+        let opened = request::open(&topic_sync.state, &connection).await;
         let (mut send, receive) = opened.map_err(SyncError::Broken)?;
         send.write_all(&encode_opening(COMPARE, topic_sync.state.wire_name()))
             .await
             .map_err(broken)?;
-        let (gained, ids) = (&ReceivedCounter::new(topic_sync, peer), Ids::Stored);
+        let gained = &ReceivedCounter::new(topic_sync, peer);
+        let ids = Ids::Stored;
         let mut session =
             InitiatorSession { sync_context: self, topic_sync, peer, gained, ids, send, receive };
         let Frame::Hello { spans: remote, .. } = session.read().await? else {
             return Err(SyncError::NotNow);
         };
-        let (local, mut found) = (self.fetched_spans(topic_sync), Comparison::default());
+        let local = self.fetched_spans(topic_sync);
+        let mut found = Comparison::default();
         let mut lacked = 0;
         for ((part, local), remote) in TopicPart::ALL.into_iter().zip(local).zip(remote) {
-            for mut period in periods(local, remote) {
-                let (start, mut counted) = (period.from, 0);
-                loop {
-                    let (from, difference) = session.compare(part, period).await?;
-                    lacked += difference.have.len();
-                    for (ids, window, missing) in [
-                        (difference.need, local, &mut found.missing_here),
-                        (difference.have, remote, &mut found.missing_there),
-                    ] {
-                        counted += ids.len();
-                        let is_inside = (window.from..=window.until).contains(&start);
-                        if is_inside { missing } else { &mut found.outside_window }.extend(ids);
-                    }
-                    if from <= start || counted >= MAX_COUNTED {
-                        found.is_cut |= from > start;
-                        break;
-                    }
-                    period.until = from - 1;
+            for period in periods(local, remote) {
+                let differences = compare_period(&mut session, part, period).await?;
+                lacked += differences.only_here.len();
+                found.is_cut |= differences.is_cut;
+                let is_inside = |window: Span| (window.from..=window.until).contains(&period.from);
+                if is_inside(local) {
+                    found.missing_here.extend(differences.only_there);
+                } else {
+                    found.outside_window.extend(differences.only_there);
+                }
+                if is_inside(remote) {
+                    found.missing_there.extend(differences.only_here);
+                } else {
+                    found.outside_window.extend(differences.only_here);
                 }
             }
         }
         let _ = session.send.finish();
+        // A comparison that was cut cannot show that the neighbor lacks nothing.
         if lacked > 0 || !found.is_cut {
             found.fewest_lacked = Some(lacked);
         }
@@ -158,11 +190,12 @@ impl SyncContext {
         let mut session = ResponderSession { sync_context: self, send, receive };
         let topic_sync = topic.and_then(|topic| self.topic(topic));
         let topic_sync = topic_sync.filter(|open| open.state.neighbors().contains(&peer));
-        let (Some(topic_sync), Some(_of_peer), Ok(_permit)) =
-            (topic_sync, self.followed_by.try_acquire(peer), self.following.try_acquire())
-        else {
+        let Some(topic_sync) = topic_sync else { return session.reply_busy().await };
+        // A comparison takes the same permits as the response to a reconciliation.
+        let Some(_of_peer) = self.followed_by.try_acquire(peer) else {
             return session.reply_busy().await;
         };
+        let Ok(_of_total) = self.following.try_acquire() else { return session.reply_busy().await };
         let answering = timeout(SESSION_TIMEOUT, self.answer(&mut session, &topic_sync, peer));
         match topic_sync.closed.run_until_cancelled(answering).await {
             Some(Ok(Ok(()))) => Ok(()),
@@ -178,7 +211,8 @@ impl SyncContext {
         topic_sync: &TopicSyncState,
         peer: EndpointId,
     ) -> Result<(), SyncError> {
-        let (trust, mut open) = (&self.start.trust, None);
+        let trust = &self.start.trust;
+        let mut open = None;
         let spans = self.fetched_spans(topic_sync);
         session.write(&Frame::Hello { state: [0; 16], spans }).await?;
         while let Some(frame) = session.next().await? {

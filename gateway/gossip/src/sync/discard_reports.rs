@@ -9,11 +9,14 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub struct AllDiscards {
     pub gone: HashMap<EndpointId, PeerDiscards>,
-    /// The first half of each peer's last state. Its reports hold only while that stays the same.
+    /// The generation of each peer, which is the first half of the state that it sends. The peer changes it when it
+    /// may store discarded events after all, which ends its reports.
     pub generations: HashMap<EndpointId, [u8; 8]>,
 }
 
 pub struct PeerDiscards {
+    /// The time of the first report.
     pub since: Instant,
+    /// Each id follows its part and its `created_at`, so that a span of time is a range of this set.
     pub ids: BTreeSet<(TopicPart, u64, EventId)>,
 }

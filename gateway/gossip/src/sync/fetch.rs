@@ -354,7 +354,7 @@ impl SyncContext {
         }
         let (ingest, topic) = (self.start.ingest.clone(), topic_sync.topic().clone());
         let is_forged = move |(json, outcome): &Refused| {
-            !ingest.record_refusal(json, Some(topic.clone()), outcome)
+            ingest.record_refusal(json, Some(topic.clone()), outcome).is_err()
         };
         let forged = tasks::blocking(move || refused.into_iter().filter(is_forged).count());
         for _ in 0..forged.await.unwrap_or(0) {

@@ -21,8 +21,8 @@ const MAX_PEER_DISCARDS: usize = 200_000;
 /// The same for other peers. It is lower, because anybody can create endpoint ids.
 const MAX_NON_NEIGHBOR_DISCARDS: usize = 5_000;
 /// Peers whose discarded ids are remembered.
-const GONE_PEERS: usize = 32;
-/// After this time, ids that a peer reported as discarded are requested again.
+const MAX_REPORTING_PEERS: usize = 32;
+/// Reports of this age are dropped when another report arrives, so that peers which have left free their memory.
 const DISCARDS_TTL: Duration = Duration::from_secs(3_600);
 
 impl TopicSyncState {
@@ -37,7 +37,7 @@ impl TopicSyncState {
         let mut all = self.discards.lock();
         let now = Instant::now();
         all.gone.retain(|_, discards| now.duration_since(discards.since) < DISCARDS_TTL);
-        if all.gone.len() >= GONE_PEERS && !all.gone.contains_key(&peer) {
+        if all.gone.len() >= MAX_REPORTING_PEERS && !all.gone.contains_key(&peer) {
             let strangers = all.gone.iter().filter(|(peer, _)| !neighbors.contains(*peer));
             let oldest =
                 strangers.min_by_key(|(_, discards)| discards.since).map(|(peer, _)| *peer);
@@ -50,6 +50,7 @@ impl TopicSyncState {
             .or_insert_with(|| PeerDiscards { since: now, ids: BTreeSet::new() });
         discards.ids.extend(gone.iter().map(|(at, id)| (part, *at, *id)));
         while discards.ids.len() > max {
+            // Ordinary events are forgotten before requests and profiles.
             let rest = (TopicPart::Rest, 0, EventId([0; 32]))..;
             let oldest = discards.ids.range(rest).next().or_else(|| discards.ids.first()).copied();
             let Some(oldest) = oldest else { break };
@@ -68,12 +69,11 @@ impl TopicSyncState {
             return Vec::new();
         }
         let all = self.discards.lock();
-        let (first, last) = (EventId([0; 32]), EventId([0xff; 32]));
+        let first = EventId([0; 32]);
+        let last = EventId([0xff; 32]);
         let range = (part, span.from, first)..=(part, span.until, last);
-        let discards = all.gone.get(&peer);
-        discards.map_or_else(Vec::new, |discards| {
-            discards.ids.range(range).map(|(_, at, id)| (*at, *id)).collect()
-        })
+        let Some(discards) = all.gone.get(&peer) else { return Vec::new() };
+        discards.ids.range(range).map(|(_, at, id)| (*at, *id)).collect()
     }
 
     /// Returns those of the ids that this peer reported as discarded.
@@ -91,7 +91,8 @@ impl TopicSyncState {
         if generations.len() >= PEERS {
             generations.retain(|peer, _| gone.contains_key(peer));
         }
-        if generations.insert(peer, generation).is_some_and(|before| before != generation) {
+        let previous = generations.insert(peer, generation);
+        if previous.is_some_and(|before| before != generation) {
             gone.remove(&peer);
         }
     }
@@ -135,7 +136,7 @@ mod tests {
             .iter()
             .for_each(|peer| topic_sync.add_peer_discards(*peer, TopicPart::Rest, &[(1, id(1))]));
         assert_eq!(topic_sync.peer_discards(neighbor, TopicPart::Rest, all), [(1, id(1))]);
-        assert_eq!(topic_sync.discards.lock().gone.len(), GONE_PEERS);
+        assert_eq!(topic_sync.discards.lock().gone.len(), MAX_REPORTING_PEERS);
         assert_eq!(topic_sync.gone_at(neighbor, &[id(1), id(2)]), [(1, id(1))]);
     }
 

@@ -29,6 +29,22 @@ pub struct Upload {
     pub is_named: bool,
 }
 
+/// Which notes count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Notes {
+    /// Members also get the files of hidden notes.
+    All,
+    /// Those that clients are shown.
+    Shown,
+}
+
+/// A topic in which a note names a file.
+pub struct NamingTopic {
+    pub topic: TopicName,
+    /// The file has entered the topic. Until then, the note gives no right to it.
+    pub has_entered: bool,
+}
+
 /// A note that names a file in one private topic.
 #[derive(Debug, Clone)]
 pub struct FileNote {
@@ -96,9 +112,8 @@ pub trait FileStore: Send + Sync + 'static {
     /// Completes when [`Self::take_changed_files`] may have something new.
     fn has_changed_files(&self) -> BoxFuture<'_, ()>;
 
-    /// The topics in which a stored note names a hash, each with whether the file has entered it. For clients,
-    /// hidden notes do not count.
-    fn topics_of(&self, hash: FileHash, for_client: bool) -> Stored<'_, Vec<(TopicName, bool)>>;
+    /// The topics in which a stored note names a hash.
+    fn topics_of(&self, hash: FileHash, notes: Notes) -> Stored<'_, Vec<NamingTopic>>;
 
     /// Whether a note that clients are shown in the topic links the file with this secret.
     fn is_linked(&self, file: TopicFile, secret: LinkSecret) -> Stored<'_, bool>;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_protocol::{Event, hex};
+use nostr_gateway_protocol::{Event, hex, kinds};
 use url::{Host, Url};
 
 use super::FileHash;
@@ -10,20 +10,32 @@ use super::FileHash;
 /// Further hashes in a note are ignored.
 const MAX_PER_NOTE: usize = 32;
 
+const HASH_CHARS: usize = 64;
+/// Deletion requests, reposts and reports. Their authors only repeat what others wrote.
+const REPEATING_KINDS: [u16; 4] = [kinds::DELETION, 6, 16, 1_984];
+
 /// The hash in a name like `HASH` or `HASH.jpg`.
 pub fn hash_in(name: &str) -> Option<FileHash> {
-    let (hash, rest) = name.split_at_checked(64)?;
-    hex::decode(hash).filter(|_| !rest.starts_with(char::is_alphanumeric) && !rest.contains('/'))
+    let (hash, rest) = name.split_at_checked(HASH_CHARS)?;
+    if rest.starts_with(char::is_alphanumeric) || rest.contains('/') {
+        return None;
+    }
+    hex::decode(hash)
 }
 
 /// The links to files in a text, each with its hash.
 fn links(text: &str) -> impl Iterator<Item = (&str, FileHash)> {
-    text.split_whitespace().filter(|word| word.len() > 64).filter_map(|word| {
-        let url = word[word.find("http")?..].split(['?', '#', '"', ')', '>']).next()?;
-        Some((url, hash_in(url.rsplit_once('/')?.1)?))
+    let long_words = text.split_whitespace().filter(|word| word.len() > HASH_CHARS);
+    long_words.filter_map(|word| {
+        // Markdown or HTML may surround the link.
+        let start = word.find("http")?;
+        let url = word[start..].split(['?', '#', '"', ')', '>']).next()?;
+        let (_, name) = url.rsplit_once('/')?;
+        Some((url, hash_in(name)?))
     })
 }
 
+/// The texts of an event that can contain links: the values of its `imeta` and `url` tags, and its content.
 pub(super) fn texts(event: &Event) -> impl Iterator<Item = &str> {
     let tags = event
         .tags
@@ -32,19 +44,20 @@ pub(super) fn texts(event: &Event) -> impl Iterator<Item = &str> {
     tags.flatten().chain([&event.content]).map(String::as_str)
 }
 
-/// The files that an event names: in links, `imeta` tags (NIP-92) and `x` tags (NIP-94). Deletion requests,
-/// reposts and reports name none, because their authors only repeat what others wrote.
+/// The files that an event names: in links, `imeta` tags (NIP-92) and `x` tags (NIP-94).
 pub fn named_by(event: &Event) -> BTreeSet<FileHash> {
-    let listed =
-        texts(event).filter_map(|text| text.strip_prefix("x ")).chain(event.tag_values("x"));
-    let mut hashes =
-        listed.filter_map(hex::decode).chain(texts(event).flat_map(links).map(|(_, hash)| hash));
     let mut named = BTreeSet::new();
-    while !matches!(event.kind, 5 | 6 | 16 | 1_984)
-        && named.len() < MAX_PER_NOTE
-        && let Some(hash) = hashes.next()
-    {
+    if REPEATING_KINDS.contains(&event.kind) {
+        return named;
+    }
+    let in_imeta = texts(event).filter_map(|text| text.strip_prefix("x "));
+    let in_tags = in_imeta.chain(event.tag_values("x")).filter_map(hex::decode);
+    let in_links = texts(event).flat_map(links).map(|(_, hash)| hash);
+    for hash in in_tags.chain(in_links) {
         named.insert(hash);
+        if named.len() == MAX_PER_NOTE {
+            break;
+        }
     }
     named
 }

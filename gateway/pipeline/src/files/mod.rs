@@ -10,14 +10,17 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{OwnUrls, PublicKey, TopicName};
 use tokio::io::AsyncRead;
 
-pub use facts::{FileChange, FileFacts, FileNote, FileStore, NoteState, NoteTime, Stored, Upload};
+pub use facts::{
+    FileChange, FileFacts, FileNote, FileStore, NamingTopic, NoteState, NoteTime, Notes, Stored,
+    Upload,
+};
 pub use link_secret::LinkSecret;
 pub(crate) use links::links_loopback;
 pub use links::{has_web_link, hash_in, named_by};
 
 use crate::PeerId;
 
-/// In the data directory. Each file has its hash as its name.
+/// The folder of the files, in the data directory. Each file has its hash as its name.
 pub const FOLDER: &str = "files";
 /// Files in one call of [`FilePeers::holdings`].
 pub const MAX_HOLDINGS: usize = 500;
@@ -42,13 +45,26 @@ pub struct Holding {
     pub keeper: Option<PeerId>,
 }
 
-/// A file's whole size, and its bytes from the requested offset on.
-pub type FileResponse = (u64, Pin<Box<dyn AsyncRead + Send>>);
+/// A member's answer to a request for a file.
+pub struct FileResponse {
+    /// The size of the whole file.
+    pub size: u64,
+    /// Its bytes from the requested offset on.
+    pub body: Pin<Box<dyn AsyncRead + Send>>,
+}
+
+/// Which members of a topic are asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MemberScope {
+    Neighbors,
+    /// Also the others, which must be dialed and may be offline.
+    All,
+}
 
 /// The other members of private topics. Implemented by gossip.
 pub trait FilePeers: Send + Sync + 'static {
-    /// The neighbors in a private topic, and with `all` then its other members. Never an excluded one.
-    fn members(&self, topic: &TopicName, all: bool) -> Vec<PeerId>;
+    /// Other members of a private topic, the neighbors first. Never an excluded one.
+    fn members(&self, topic: &TopicName, scope: MemberScope) -> Vec<PeerId>;
 
     /// Whether a reconciliation is in flight, which may bring further notes.
     fn is_reconciling(&self, topic: &TopicName) -> bool;
@@ -99,7 +115,7 @@ pub struct FileClient {
     /// The topics in which a [`LinkSecret`] lets it read a file.
     pub link_topics: BTreeSet<TopicName>,
     pub own_urls: OwnUrls,
-    /// Under which it reaches this gateway, without a slash at the end.
+    /// The URL under which the client reaches this gateway, without a slash at the end.
     pub base_url: String,
 }
 

@@ -1,4 +1,6 @@
 //! Records fetched events that were refused before their verification, so that they are not fetched again.
+//!
+//! The signature is verified first. Otherwise a forged copy could keep the real event away.
 
 use nostr_gateway_protocol::{Event, Prefix, TopicName, VerifiedEvent};
 use nostr_gateway_sys::clock::unix_now;
@@ -6,36 +8,53 @@ use nostr_gateway_sys::clock::unix_now;
 use super::Ingest;
 use crate::{DiscardReason, Outcome, budget::Class, refusals::Cause, retry::Discard};
 
+/// The event's id or signature is wrong.
+#[derive(Debug)]
+pub struct Forged;
+
 impl Ingest {
-    /// Records the refusal of the event with this JSON, unless a worker or the store has done so. Returns false
-    /// if the event is forged. Blocks.
-    pub fn record_refusal(&self, json: &str, topic: Option<TopicName>, outcome: &Outcome) -> bool {
+    /// Records the refusal of the event with this JSON, unless a worker or the store has done so. Blocks.
+    pub fn record_refusal(
+        &self,
+        json: &str,
+        topic: Option<TopicName>,
+        outcome: &Outcome,
+    ) -> Result<(), Forged> {
         let (cause, reason) = match outcome {
-            Outcome::Refused(Cause::Plugin | Cause::Review, _) => return true,
+            Outcome::Forged(_) => return Err(Forged),
+            // These two are recorded already.
+            Outcome::Refused(Cause::Plugin | Cause::Review, _) => return Ok(()),
             Outcome::Refused(Cause::Deleted | Cause::Replaced, _) if topic.is_some() => {
-                return true;
+                return Ok(());
             }
             Outcome::Refused(cause, reason) if outcome.is_settled() => (cause, reason),
-            _ => return !matches!(outcome, Outcome::Forged(_)),
+            _ => return Ok(()),
         };
-        let Ok(Ok(event)) = Event::parse(json).map(VerifiedEvent::verify) else { return false };
-        let is_too_old = reason.prefix == Prefix::Restricted;
+        let event = Event::parse(json).map_err(|_| Forged)?;
+        let event = VerifiedEvent::verify(event).map_err(|_| Forged)?;
+        if let Some(reason) = self.discard_reason(&event, *cause, reason.prefix) {
+            self.writer.record_discarded(&event, Discard::new(topic, reason));
+        }
+        Ok(())
+    }
+
+    /// `None` if the event should be fetched again.
+    fn discard_reason(&self, event: &Event, cause: Cause, prefix: Prefix) -> Option<DiscardReason> {
+        let is_too_old = prefix == Prefix::Restricted;
         let is_stranger = self.budgets.class_of(&event.pubkey) == Class::Stranger;
-        let reason = match cause {
+        match cause {
             // It may be accepted when its time has come.
-            Cause::Limit if event.created_at > unix_now() => return true,
+            Cause::Limit if event.created_at > unix_now() => None,
             // The ban was lifted since.
-            Cause::Ban if !self.is_banned(&event) => return true,
-            Cause::Ban => DiscardReason::Banned,
-            Cause::Deleted => DiscardReason::Deleted,
-            Cause::Replaced => DiscardReason::Replaced,
+            Cause::Ban if !self.is_banned(event) => None,
+            Cause::Ban => Some(DiscardReason::Banned),
+            Cause::Deleted => Some(DiscardReason::Deleted),
+            Cause::Replaced => Some(DiscardReason::Replaced),
             Cause::Limit | Cause::Retention if is_too_old && is_stranger => {
-                DiscardReason::EvictedStranger
+                Some(DiscardReason::EvictedStranger)
             }
-            Cause::Retention => DiscardReason::Evicted,
-            _ => DiscardReason::Refused,
-        };
-        self.writer.record_discarded(&event, Discard::new(topic, reason));
-        true
+            Cause::Retention => Some(DiscardReason::Evicted),
+            _ => Some(DiscardReason::Refused),
+        }
     }
 }

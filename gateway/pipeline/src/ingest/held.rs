@@ -32,44 +32,62 @@ impl Ingest {
         self.delete_held(queue, &held, Grounds::of_review("rejected in review", &held.reason)).await
     }
 
-    /// Ends an event's wait for the plugin that stores its data under this name.
+    /// Applies the verdict of a job. `namespace` is that of the job's plugin.
     pub async fn end_wait(
         &self,
         queue: &dyn ReviewQueue,
         id: EventId,
-        name: &str,
+        namespace: &str,
         verdict: JobVerdict,
     ) -> Result<(), StoreError> {
         let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(()) };
-        let origin = Origin::of_log_name(&held.origin);
         if let JobVerdict::Reject(reason) = verdict {
-            let plugin = Namespace::parse(name).plugin.to_owned();
-            // First, so that a crash cannot lose the event.
-            if matches!(origin, Origin::Upstream { .. }) {
-                let retries = self.budgets().retries();
-                let retry =
-                    retries.stream_retry(&held.origin, held.received_at..unix_now(), reason.prefix);
-                queue.record_stream_refusal(id, plugin.clone(), retry).await?;
-                if retry == StreamRetry::WhenRelayAnswers {
-                    retries.wake_streams();
-                }
-            }
-            let plugin = Some(plugin);
-            let grounds =
-                Grounds { plugin: plugin.clone(), ..Grounds::verified(Cause::Plugin, reason) };
-            if self.delete_held(queue, &held, grounds).await?
-                && let Some(topic) = origin.topic()
-                && let Ok(event) = VerifiedEvent::verify(held.event)
-            {
-                let discard = Discard::new(Some(topic.clone()), DiscardReason::Rejected);
-                self.writer.record_discarded(&event, Discard { plugin, ..discard });
-            }
-        } else if queue.end_wait(id, name.to_owned(), verdict == JobVerdict::Review).await? {
+            let plugin = Namespace::parse(namespace).plugin;
+            return self.reject_for_job(queue, held, plugin, reason).await;
+        }
+        let needs_review = verdict == JobVerdict::Review;
+        let was_last_wait = queue.end_wait(id, namespace.to_owned(), needs_review).await?;
+        if was_last_wait {
+            let origin = Origin::of_log_name(&held.origin);
             self.store_held(queue, held, origin).await?;
         }
         Ok(())
     }
 
+    /// Deletes a held event, and records what is needed to fetch it again when the plugin changes its mind.
+    async fn reject_for_job(
+        &self,
+        queue: &dyn ReviewQueue,
+        held: PendingReview,
+        plugin: &str,
+        reason: Reason,
+    ) -> Result<(), StoreError> {
+        let origin = Origin::of_log_name(&held.origin);
+        // Before the deletion, so that a crash cannot lose the event.
+        if matches!(origin, Origin::Upstream { .. }) {
+            let retries = self.budgets().retries();
+            let waited = held.received_at..unix_now();
+            let retry = retries.stream_retry(&held.origin, waited, reason.prefix);
+            queue.record_stream_refusal(held.event.id, plugin.to_owned(), retry).await?;
+            if retry == StreamRetry::WhenRelayAnswers {
+                retries.wake_streams();
+            }
+        }
+        let plugin = Some(plugin.to_owned());
+        let grounds =
+            Grounds { plugin: plugin.clone(), ..Grounds::verified(Cause::Plugin, reason) };
+        let is_deleted = self.delete_held(queue, &held, grounds).await?;
+        if is_deleted
+            && let Some(topic) = origin.topic()
+            && let Ok(event) = VerifiedEvent::verify(held.event)
+        {
+            let discard = Discard::new(Some(topic.clone()), DiscardReason::Rejected);
+            self.writer.record_discarded(&event, Discard { plugin, ..discard });
+        }
+        Ok(())
+    }
+
+    /// Submits a held event with its saved placement. It stays in the queue if that fails for a passing reason.
     async fn store_held(
         &self,
         queue: &dyn ReviewQueue,
@@ -85,6 +103,7 @@ impl Ingest {
             return Ok(Outcome::Refused(Cause::Routing, reason));
         }
         let id = event.id;
+        // An event that has waited for a job stays in its budget, but its delivery is not metered again.
         let admitted = waiting.and_then(|waiting| waiting.account).map(|account| Admission {
             account: Ok(self.budgets.account_for(&event.pubkey, account)),
             delivery: None,
@@ -105,8 +124,8 @@ impl Ingest {
     ) -> Result<bool, StoreError> {
         let is_dismissed = queue.dismiss(held.event.id).await?;
         if is_dismissed {
-            self.refusals
-                .record(Subject::of(&held.event, &Origin::of_log_name(&held.origin)), grounds);
+            let origin = Origin::of_log_name(&held.origin);
+            self.refusals.record(Subject::of(&held.event, &origin), grounds);
         }
         Ok(is_dismissed)
     }

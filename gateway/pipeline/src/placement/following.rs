@@ -1,9 +1,12 @@
 //! Decides how far requests and versions follow the events that they affect, and what the OK says about it.
+//!
+//! A request is one to delete or to vanish. It follows its targets by entering their topics, so that the members
+//! which have a copy get the request too. A newer version follows the older one in the same way.
 
-use nostr_gateway_protocol::{TopicName, kinds};
+use nostr_gateway_protocol::{Event, TopicName, kinds};
 
 use super::{Placing, limit_of_deletion};
-use crate::{Audience, LocalReason, Origin, Placement, Remark};
+use crate::{Audience, LocalReason, Origin, Placement, Remark, Viewer};
 
 impl Placing<'_> {
     /// The joined topics of the affected events that this event may enter.
@@ -35,11 +38,14 @@ impl Placing<'_> {
     /// Whether it is a deletion request that reaches its targets by following them, so that it needs no routing.
     pub(super) fn is_resolved(&self) -> bool {
         use LocalReason::{CachingClient, Fetched, Localhost, Old};
+        // Copies of such a target may be in any topic, so a client's request is routed like a new event.
         let is_elsewhere = |target: &Placement| {
-            matches!(
+            let may_have_copies = matches!(
                 target.audience,
                 Audience::Public | Audience::Local(Fetched | Localhost | CachingClient | Old)
-            ) && self.client().is_some()
+            );
+            may_have_copies
+                && self.client().is_some()
                 && self.routing.joined_among(&target.topics).is_empty()
         };
         self.event.kind == kinds::DELETION
@@ -77,40 +83,60 @@ impl Placing<'_> {
 
     /// Tells a client which copies its deletion request does not reach.
     pub(super) fn remark_on_request(&self, request: &Placement) -> Option<Remark> {
-        let Self { event, related, routing, .. } = self;
-        let viewer = self.client().filter(|_| event.kind == kinds::DELETION)?;
+        let Self { event, related, .. } = self;
+        if event.kind != kinds::DELETION {
+            return None;
+        }
+        let viewer = self.client()?;
+        // A remark about stored targets would reveal them to a client that may not read them.
         let knows_targets = viewer.is_trusted()
             || related.affected.iter().all(|target| viewer.may_read_placed(event, target));
-        for topic in
-            related.affected.iter().filter(|_| knows_targets).flat_map(|target| &target.topics)
-        {
-            let is_private = routing.private.contains(topic);
-            if is_private && !viewer.may_read_topic(topic) && !viewer.is_author(event) {
-                continue;
+        if knows_targets {
+            let mut topics = related.affected.iter().flat_map(|target| &target.topics);
+            if let Some(why) = topics.find_map(|topic| self.why_not_reached(topic, request, viewer))
+            {
+                return Some(Remark::CopiesRemain(why));
             }
-            let is_joined = if is_private {
-                routing.private.is_joined(topic)
-            } else {
-                routing.joined.contains(topic.as_str())
-            };
-            let why = if !is_joined {
-                "this gateway is not in one of their topics"
-            } else if self.plugins.withheld.contains(topic) {
-                "a plugin keeps it out of one of their topics"
-            } else if request.audience.is_private() && !request.topics.contains(topic) {
-                "it would reveal private events; send a separate request for each event"
-            } else {
-                continue;
-            };
-            return Some(Remark::CopiesRemain(why));
         }
-        let has_versions = |kind: &str| {
-            kind.parse().is_ok_and(|kind| {
-                matches!(kinds::class(kind), kinds::Class::Addressable | kinds::Class::Replaceable)
-            })
-        };
-        let lacks_address = knows_targets && related.lacks_address
-            || event.tag_values("a").next().is_none() && event.tag_values("k").any(has_versions);
-        lacks_address.then_some(Remark::VersionsRemain)
+        if (knows_targets && related.lacks_address) || names_versions_only_by_id(event) {
+            return Some(Remark::VersionsRemain);
+        }
+        None
     }
+
+    /// Why a request does not enter a topic of its targets. `None` if it does, or the client may not know the topic.
+    fn why_not_reached(
+        &self,
+        topic: &TopicName,
+        request: &Placement,
+        viewer: &Viewer,
+    ) -> Option<&'static str> {
+        let routing = &self.routing;
+        let is_private = routing.private.contains(topic);
+        if is_private && !viewer.may_read_topic(topic) && !viewer.is_author(self.event) {
+            return None;
+        }
+        let is_joined = if is_private {
+            routing.private.is_joined(topic)
+        } else {
+            routing.joined.contains(topic.as_str())
+        };
+        if !is_joined {
+            Some("this gateway is not in one of their topics")
+        } else if self.plugins.withheld.contains(topic) {
+            Some("a plugin keeps it out of one of their topics")
+        } else if request.audience.is_private() && !request.topics.contains(topic) {
+            Some("it would reveal private events; send a separate request for each event")
+        } else {
+            None
+        }
+    }
+}
+
+/// Whether a request is about a kind that has versions, but lacks the `a` tag that would delete all of them (NIP-09).
+fn names_versions_only_by_id(request: &Event) -> bool {
+    let mut named_kinds = request.tag_values("k").filter_map(|kind| kind.parse().ok());
+    let has_versions =
+        |kind| matches!(kinds::class(kind), kinds::Class::Addressable | kinds::Class::Replaceable);
+    request.tag_values("a").next().is_none() && named_kinds.any(has_versions)
 }

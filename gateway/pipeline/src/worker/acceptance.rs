@@ -26,10 +26,10 @@ pub(super) fn accept(mut deciding: PendingDecision, effects: Effects, shared: &S
         // The store refuses it, and must not record it as discarded in these topics.
         Some(Obstacle::Deleted) => deciding.placed.placement.topics.clear(),
     }
-    // Likewise a superseded version: members of a topic that lacks the newer one must still offer it.
-    if let Some(newer) =
-        deciding.related.newer.iter().find(|newer| newer.audience == Audience::Public)
-    {
+    // The store also refuses a superseded version, and records it as discarded in its topics. Members of a topic
+    // that lacks the newer version must still offer it, so such topics are left out.
+    let newer = deciding.related.newer.iter().find(|newer| newer.audience == Audience::Public);
+    if let Some(newer) = newer {
         deciding.placed.placement.topics.retain(|topic| newer.topics.contains(topic));
     }
     forward_or_discard(&mut deciding, shared);
@@ -63,13 +63,15 @@ fn forward_or_discard(deciding: &mut PendingDecision, shared: &Shared) {
     let PendingDecision { event, way, placed, forward, .. } = deciding;
     let has_versions =
         matches!(event.class(), kinds::Class::Replaceable | kinds::Class::Addressable);
-    if way.origin.topic().is_none_or(|own| !placed.placement.topics.contains(own)) {
+    let enters_own_topic =
+        way.origin.topic().is_some_and(|own| placed.placement.topics.contains(own));
+    if !enters_own_topic {
         *forward = None;
         if event.kind == kinds::DELETION && !matches!(way.target, Target::Found(_)) {
             // The request is stored outside this topic, whose members would offer it again and again.
             shared.discard(event, way, DiscardReason::Refused, None);
         }
-    } else if let Some(forward) = forward.take_if(|_| !has_versions) {
+    } else if !has_versions && let Some(forward) = forward.take() {
         forward();
     }
 }
@@ -100,7 +102,9 @@ fn exempt_private_from_budgets(deciding: &mut PendingDecision, shared: &Shared) 
     if way.is_copy() {
         // The tombstone for an event of a topic must last as long as that event would have.
         let deletes = kinds::is_request(event.kind) && !related.obsoleted.is_empty();
-        account.take_if(|_| deletes && !placed.placement.topics.is_empty());
+        if deletes && !placed.placement.topics.is_empty() {
+            *account = None;
+        }
         return;
     }
     let is_private = placed.placement.audience == Audience::Private;
@@ -137,21 +141,24 @@ fn store(deciding: PendingDecision, Effects { hides, on_stored, .. }: Effects, s
     let Placed { placement, deferred, remark, .. } = deciding.placed;
     let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
         let is_stored = matches!(result, Ok(WriteOutcome::New(_) | WriteOutcome::AddedToTopic(_)));
-        if let Some(on_stored) = on_stored.filter(|_| is_stored) {
+        if is_stored && let Some(on_stored) = on_stored {
             on_stored();
         }
         let result = result.map_or_else(write_failure, |outcome| written(outcome, disclosure));
-        if let Some(forward) = forward.filter(|_| result.outcome.refusal().is_none()) {
+        if let Some(forward) = forward
+            && result.outcome.refusal().is_none()
+        {
             forward();
         }
         reply.send(result.remarking(remark));
         // Release the permits here: the submitter may be stalled while other copies wait.
         drop(permits);
     });
-    // Events that wait for external answers will not reach the store soon.
+    // Tells the store how many events may join this commit. Those that wait for a plugin will not come soon.
     let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
         .saturating_sub(shared.awaiting_plugin.load(Ordering::Relaxed));
-    let (is_known, origin) = (deciding.related.present.is_some(), deciding.way.origin);
+    let is_known = deciding.related.present.is_some();
+    let origin = deciding.way.origin;
     let write = Write {
         event,
         placement,

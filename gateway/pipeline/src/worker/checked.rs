@@ -10,6 +10,7 @@ pub(super) struct Checked {
     pub related: Related,
     pub placed: Placed,
     pub presence: Presence,
+    /// The sender may not learn that the event is or was stored.
     pub conceal_presence: bool,
     pub obstacle: Option<Obstacle>,
 }

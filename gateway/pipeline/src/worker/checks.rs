@@ -30,7 +30,8 @@ pub(super) fn check(
     shared: &Shared,
     verifier: &mut Verifier,
 ) -> Result<Checked, Answer> {
-    let (viewer, is_ephemeral) = (way.origin.viewer(), event.class() == kinds::Class::Ephemeral);
+    let viewer = way.origin.viewer();
+    let is_ephemeral = event.class() == kinds::Class::Ephemeral;
     let presence = if is_ephemeral {
         shared.recent.presence(&event.id, &way.topics)
     } else {
@@ -43,19 +44,22 @@ pub(super) fn check(
         && !matches!(way.target, Target::Shared(_))
     {
         // A forged copy can have the id of a stored event.
-        if let Some(forward) = forward.take_if(|_| verifier.verify(event).is_ok()) {
+        if forward.is_some()
+            && verifier.verify(event).is_ok()
+            && let Some(forward) = forward.take()
+        {
             forward();
         }
         return Err(Answer::accepted(Outcome::Duplicate));
     }
 
-    // It was removed in the meantime, and must not return without an account.
+    // A successor was read from the store. This one was removed since, and must not return without an account.
     if matches!(way.target, Target::Successor(_)) && presence == Presence::Unknown {
         return Err(Answer::accepted(Outcome::Duplicate));
     }
 
     let obstacle = find_obstacle(&event, presence, &way.origin, shared)?;
-    let recent = is_ephemeral.then(|| shared.recent.placement(&event.id)).flatten();
+    let recent = if is_ephemeral { shared.recent.placement(&event.id) } else { None };
     let is_on_record = presence != Presence::Unknown || obstacle.is_some();
     let mut conceal_presence = match viewer {
         Some(viewer) => must_conceal(&event, viewer, recent.as_ref(), is_on_record, shared)
@@ -85,7 +89,10 @@ pub(super) fn check(
         related.context_of = context_topics(&event, way, shared).map_err(read_failure)?;
     }
     // A private event that is not stored may still be known, from its review or from before its removal.
-    if let (Presence::Unknown, Some(viewer), Some(present)) = (presence, viewer, &related.present) {
+    if presence == Presence::Unknown
+        && let Some(viewer) = viewer
+        && let Some(present) = &related.present
+    {
         conceal_presence |= !viewer.may_read_placed(&event, present);
     }
     let plugins = PluginChoice::default();
@@ -93,7 +100,10 @@ pub(super) fn check(
         placement::place(&event, way, &related, &plugins, &shared.routing, conceal_presence)
             .map_err(|reason| Answer::refuse_verified(Cause::Access, reason))?;
     let checked = Checked { event, related, placed, presence, conceal_presence, obstacle };
-    obsolete::refuse(&checked, way, shared).map_err(read_failure)?.map_or(Ok(checked), Err)
+    match obsolete::refuse(&checked, way, shared).map_err(read_failure)? {
+        Some(refusal) => Err(refusal),
+        None => Ok(checked),
+    }
 }
 
 /// Looks up an event in the store. If it is stored and this copy has no account, as after an import, the
@@ -102,41 +112,45 @@ fn stored_presence(
     event: &Event,
     way: &WayIn,
     account: Option<&Account>,
-    Shared { writer, .. }: &Shared,
+    shared: &Shared,
 ) -> Result<Presence, StoreError> {
-    let mut presence = writer.presence(event, &way.topics)?;
-    match (presence, account) {
-        // The signature is not checked yet, so the author may be forged unless the id is right.
-        (Presence::Known | Presence::KnownElsewhere, None)
-            if !way.keeps_account
-                && !way.target.is_resubmitted()
-                && compute_id(event) == event.id =>
-        {
-            writer.keep(&event.id)?;
-        }
-        (Presence::Unknown, Some(account))
-            if !matches!(way.target, Target::Found(_))
-                && !way.is_copy()
-                && writer.is_past_cutoff(event, &way.topics, account.pool) =>
-        {
-            presence = Presence::PastRetention;
-        }
-        (Presence::Unknown, None)
-            if matches!(way.origin, Origin::Upstream { .. })
-                && !way.is_copy()
-                && writer.is_past_cutoff_of_streams(event, &way.topics) =>
-        {
-            presence = Presence::PastRetention;
-        }
-        _ => {}
+    let writer = &shared.writer;
+    let presence = writer.presence(event, &way.topics)?;
+    let is_stored = matches!(presence, Presence::Known | Presence::KnownElsewhere);
+    let ends_budget = account.is_none() && !way.keeps_account && !way.target.is_resubmitted();
+    // The signature is not checked yet, so the author may be forged unless the id is right.
+    if is_stored && ends_budget && compute_id(event) == event.id {
+        writer.keep(&event.id)?;
+    }
+    let is_too_old = match presence {
+        Presence::PastRetention => true,
+        Presence::Unknown => is_past_cutoff(event, way, account, shared),
+        _ => false,
+    };
+    if !is_too_old {
+        return Ok(presence);
     }
     // No cutoff keeps away what deletes or replaces a stored event.
-    if presence == Presence::PastRetention
-        && !writer.related(event, &way.origin)?.obsoleted.is_empty()
-    {
-        return Ok(Presence::Unknown);
+    let obsoleted = writer.related(event, &way.origin)?.obsoleted;
+    Ok(if obsoleted.is_empty() { Presence::PastRetention } else { Presence::Unknown })
+}
+
+/// Whether a new event is older than those that were evicted, so that it would be evicted at once. Context and the
+/// results of queries were asked for, so they pass at any age.
+fn is_past_cutoff(event: &Event, way: &WayIn, account: Option<&Account>, shared: &Shared) -> bool {
+    if way.is_copy() {
+        return false;
     }
-    Ok(presence)
+    match account {
+        Some(account) => {
+            !matches!(way.target, Target::Found(_))
+                && shared.writer.is_past_cutoff(event, &way.topics, account.pool)
+        }
+        None => {
+            matches!(way.origin, Origin::Upstream { .. })
+                && shared.writer.is_past_cutoff_of_streams(event, &way.topics)
+        }
+    }
 }
 
 /// See [`Related::context_of`]. Asks the store only if there is a topic that routing has not chosen.
@@ -183,10 +197,8 @@ fn find_obstacle(
         }
         Presence::Deleted => Ok(Some((Obstacle::Deleted, deleted()))),
         // `Ingest` has checked the bans for all origins but clients.
-        _ => Ok(origin
-            .viewer()
-            .and_then(|_| shared.moderation.refusal(event))
-            .map(|reason| (Obstacle::Banned, reason))),
+        _ if origin.viewer().is_none() => Ok(None),
+        _ => Ok(shared.moderation.refusal(event).map(|reason| (Obstacle::Banned, reason))),
     }
 }
 

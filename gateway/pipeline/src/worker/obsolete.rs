@@ -37,20 +37,25 @@ pub(super) fn refuse(
         _ if related.newer.is_empty() => return Ok(None),
         _ => (WriteOutcome::Superseded, DiscardReason::Replaced),
     };
+    // A deleted version has still replaced the older ones.
     if outcome == WriteOutcome::Deleted && event.identifier().is_some() {
         shared.writer.delete_older_versions(event, &placed.placement)?;
     }
-    // A newer version need not match the filter of a stream, but it is context, too.
-    let is_version = outcome == WriteOutcome::Superseded && !way.is_copy();
-    let topic = if is_version { way.source_topic() } else { topic_of(way) };
-    let successor = topic.map(|topic| shared.writer.successor(event, topic)).transpose()?.flatten();
+    // A newer version enters the topic of a stream only as context, because it need not match the stream's filter.
+    let is_only_for_peers = outcome == WriteOutcome::Superseded && !way.is_copy();
+    let topic = if is_only_for_peers { way.source_topic() } else { topic_of(way) };
+    let successor = match topic {
+        Some(topic) => shared.writer.successor(event, topic)?,
+        None => None,
+    };
     // The store decides whether the newer version covers this one.
     if outcome == WriteOutcome::Superseded && successor.is_none() {
         return Ok(None);
     }
     let mut answer = written(outcome, Disclosure::default());
     if let Some(topic) = topic.cloned() {
-        let (writer, obsolete) = (shared.writer.clone(), event.clone());
+        let writer = shared.writer.clone();
+        let obsolete = event.clone();
         let discard = Discard::new(Some(topic.clone()), why);
         let record = move || writer.record_discarded(&obsolete, discard);
         match successor {

@@ -21,7 +21,8 @@ pub(super) struct Disclosure {
 pub(super) fn written(outcome: WriteOutcome, disclosure: Disclosure) -> Answer {
     let Disclosure { is_client, conceal_presence, conceal_newer } = disclosure;
     let superseded = Reason::new(Prefix::Replaced, "a newer version of this event is stored");
-    let (accept, refuse) = (Answer::accepted, Answer::refuse_verified);
+    let accept = Answer::accepted;
+    let refuse = Answer::refuse_verified;
     match outcome {
         WriteOutcome::New(seq) => accept(Outcome::Stored(seq)),
         WriteOutcome::AddedToTopic(seq) if conceal_presence => accept(Outcome::Stored(seq)),

@@ -1,4 +1,8 @@
-//! Keeps the hidden events and the known authors in line with the chain.
+//! Updates what is hidden when the plugins, the owners or the admitted keys change.
+//!
+//! A key is admitted if the operator has listed it, or a plugin has named it, as with a moderator. This module queues
+//! requests to evaluate stored events again, which `hiding/` carries out. It also shows again what a plugin has hidden
+//! once that plugin is off, and the events of owners.
 
 use std::{
     collections::BTreeSet,
@@ -30,9 +34,15 @@ pub struct Hider {
     pub changing: Mutex<()>,
     cleaned: Mutex<Cleaned>,
     reloads: Mutex<Vec<Reload>>,
-    /// The listed and the named keys at the last update.
-    admitted: Mutex<(Arc<BTreeSet<PublicKey>>, BTreeSet<PublicKey>)>,
+    admitted: Mutex<Admitted>,
     pub thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// The admitted keys at the last update.
+#[derive(Default)]
+struct Admitted {
+    listed: Arc<BTreeSet<PublicKey>>,
+    named: BTreeSet<PublicKey>,
 }
 
 /// A plugin that was loaded while events arrived. It has missed those between its `init` and the change of the
@@ -47,7 +57,8 @@ struct Reload {
 impl Reload {
     /// Runs `init` again, and queues the requests that are new.
     fn catch_up(self, requests: &Requests) {
-        let Some((plugin, state)) = self.entry.plugin().zip(self.entry.hiding()) else { return };
+        let Some(plugin) = self.entry.plugin() else { return };
+        let Some(state) = self.entry.hiding() else { return };
         state.raise_revision();
         match Instance::new(plugin) {
             Ok(mut instance) => {
@@ -63,11 +74,19 @@ impl Reload {
     }
 }
 
+/// The result of the last cleanup.
 #[derive(Default)]
-struct Cleaned {
-    /// The plugins that may hide, and the owners, at the last cleanup.
-    state: Option<(Vec<String>, Arc<BTreeSet<PublicKey>>)>,
-    failed_at: Option<Instant>,
+enum Cleaned {
+    #[default]
+    Never,
+    /// With the plugins that could hide, and the owners, at that time.
+    Done {
+        plugins: Vec<String>,
+        owners: Arc<BTreeSet<PublicKey>>,
+    },
+    Failed {
+        at: Instant,
+    },
 }
 
 impl Hider {
@@ -100,6 +119,7 @@ impl Hider {
         requests.wait_for_events_in_flight();
         let _changing = self.changing.lock();
         let hiding = self.store.hiding_plugins()?;
+        // The empty id stands for the operator.
         for plugin in hiding.iter().filter(|id| !id.is_empty() && !plugins.contains(id)) {
             let mut started_at = Instant::now();
             while !requests.is_stopped() && self.store.undo_hiding(plugin)? > 0 {
@@ -121,14 +141,13 @@ impl Hider {
         listed: Arc<BTreeSet<PublicKey>>,
         named: BTreeSet<PublicKey>,
     ) -> Option<Selection> {
-        let (listed_before, named_before) = &mut *self.admitted.lock();
-        if Arc::ptr_eq(listed_before, &listed) && *named_before == named {
+        let mut before = self.admitted.lock();
+        if Arc::ptr_eq(&before.listed, &listed) && before.named == named {
             return None;
         }
-        let new = listed.difference(listed_before).chain(named.difference(named_before));
+        let new = listed.difference(&before.listed).chain(named.difference(&before.named));
         let authors = Vec::from_iter(BTreeSet::from_iter(new.copied()));
-        *listed_before = listed;
-        *named_before = named;
+        *before = Admitted { listed, named };
         let authors = match authors.len() {
             0 => return None,
             1..=MAX_AUTHORS => Some(authors),
@@ -140,55 +159,79 @@ impl Hider {
 
     /// Applies changes of the chain, the owners and the admitted keys.
     pub fn update(&self, chain: &ChainVersion, services: &HostServices, requests: &Requests) {
+        let mut enforced = Vec::from_iter(&chain.entries);
+        enforced.retain(|entry| entry.is_on() && !entry.is_dry_run());
+        let authors = services.budgets.authors();
+        // A removed event of a named key may be the report or list for which something is hidden.
+        let has_removal = authors.take_named_removal();
         let mut named = BTreeSet::new();
-        let enforced = || chain.entries.iter().filter(|entry| entry.is_on() && !entry.is_dry_run());
-        let has_removal = services.budgets.authors().take_named_removal();
-        for entry in enforced() {
+        for entry in &enforced {
             if let Some(keys) = entry.plugin().and_then(|plugin| plugin.shared.named.as_ref()) {
                 named.extend(keys.lock().iter().copied());
             }
             let Some(state) = entry.hiding() else { continue };
-            let initial = state.take_initial();
-            // At the start, the thread does not run yet, and no event has arrived.
-            if !initial.is_empty() && self.thread.lock().is_some() {
-                let (at, entry, initial) = (Instant::now(), Arc::clone(entry), initial.clone());
-                self.reloads.lock().push(Reload { at, entry, initial });
-            }
-            requests.push(&entry.id, initial);
+            self.queue_initial(entry, state.take_initial(), requests);
             if has_removal {
                 state.raise_revision();
                 let hidden = Selection { only_hidden: true, ..Selection::default() };
                 requests.push(&entry.id, vec![hidden]);
             }
         }
-        let authors = services.budgets.authors();
         authors.set_named(&Vec::from_iter(named.iter().copied()));
         if let Some(selection) = self.of_newly_admitted(authors.listed(), named) {
-            for entry in enforced().filter(|entry| entry.hiding().is_some()) {
+            for entry in enforced.iter().filter(|entry| entry.hiding().is_some()) {
                 requests.push(&entry.id, vec![selection.clone()]);
             }
         }
+        self.catch_up_after_reloads(&enforced, requests);
+        // A plugin that fails to load is among these. It keeps its decisions, so that a broken update shows no spam.
+        let plugins = enforced.iter().map(|entry| entry.id.clone()).collect();
+        self.clean_if_changed(requests, plugins, services.owners.all());
+    }
+
+    /// Queues what a plugin has requested in its `init`.
+    fn queue_initial(&self, entry: &Arc<ChainEntry>, initial: Vec<Selection>, requests: &Requests) {
+        // At the start, the thread does not run yet, and no event has arrived that the plugin could miss.
+        if !initial.is_empty() && self.thread.lock().is_some() {
+            let reload =
+                Reload { at: Instant::now(), entry: Arc::clone(entry), initial: initial.clone() };
+            self.reloads.lock().push(reload);
+        }
+        requests.push(&entry.id, initial);
+    }
+
+    fn catch_up_after_reloads(&self, enforced: &[&Arc<ChainEntry>], requests: &Requests) {
         let is_due = |reload: &mut Reload| reload.at.elapsed() >= RELOAD_DELAY;
         let due = Vec::from_iter(self.reloads.lock().extract_if(.., is_due));
         for reload in due {
-            if enforced().any(|entry| Arc::ptr_eq(entry, &reload.entry)) {
+            if enforced.iter().any(|entry| Arc::ptr_eq(entry, &reload.entry)) {
                 reload.catch_up(requests);
             }
         }
+    }
 
-        // A plugin that fails to load keeps its decisions, so that a broken update shows no spam.
-        let state =
-            (Vec::from_iter(enforced().map(|entry| entry.id.clone())), services.owners.all());
+    fn clean_if_changed(
+        &self,
+        requests: &Requests,
+        plugins: Vec<String>,
+        owners: Arc<BTreeSet<PublicKey>>,
+    ) {
         let mut cleaned = self.cleaned.lock();
-        let must_wait = cleaned.failed_at.is_some_and(|at| at.elapsed() < RETRY_INTERVAL);
-        if must_wait || cleaned.state.as_ref() == Some(&state) {
+        let is_due = match &*cleaned {
+            Cleaned::Never => true,
+            Cleaned::Done { plugins: last_plugins, owners: last_owners } => {
+                *last_plugins != plugins || *last_owners != owners
+            }
+            Cleaned::Failed { at } => at.elapsed() >= RETRY_INTERVAL,
+        };
+        if !is_due {
             return;
         }
-        *cleaned = match self.clean(requests, &state.0, &state.1) {
-            Ok(()) => Cleaned { state: Some(state), failed_at: None },
+        *cleaned = match self.clean(requests, &plugins, &owners) {
+            Ok(()) => Cleaned::Done { plugins, owners },
             Err(error) => {
                 tracing::warn!(%error, "cannot show what disabled plugins have hidden; retrying");
-                Cleaned { state: None, failed_at: Some(Instant::now()) }
+                Cleaned::Failed { at: Instant::now() }
             }
         };
     }

@@ -45,7 +45,9 @@ impl ChainEntry {
         }
         let failed_download = self.failed_download();
         // The failed download is the cause then.
-        if let Some(missing) = summary.passes_all.filter(|_| failed_download.is_none()) {
+        if let Some(missing) = summary.passes_all
+            && failed_download.is_none()
+        {
             let effect = format!("the plugin {id} does not do its work: {missing}");
             let problem = Problem::new(ProblemCode::PluginIneffective, id, effect);
             problems.push(

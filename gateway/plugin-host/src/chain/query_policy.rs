@@ -7,11 +7,11 @@ use nostr_gateway_pipeline::{ClientQuery, QueryPolicy};
 use nostr_gateway_protocol::{Filter, Reason};
 use nostr_gateway_sys::tasks;
 
-use super::{PluginChain, progress};
+use super::{PluginChain, entry::ChainEntry, progress};
 use crate::{
     package::manifest::OnFailure,
     recent::LogAction,
-    wasm::{instance::Instance, plugin::Plugin, query::Checked},
+    wasm::{call_error::CallError, instance::Instance, plugin::Plugin, query::Checked},
 };
 
 impl QueryPolicy for PluginChain {
@@ -30,38 +30,18 @@ impl QueryPolicy for PluginChain {
 }
 
 impl PluginChain {
+    /// Asks the plugins in the order of the chain. Each sees the filters as the previous ones have narrowed them.
     fn run_hooks(&self, mut query: ClientQuery) -> Result<Vec<Filter>, Reason> {
         let max_ms = self.shared.services.budget.as_millis() as u64;
         for entry in self.generation().evaluates() {
             if !entry.checks_queries || !entry.applies_to.covers_query(&query) {
                 continue;
             }
-            let ask = |plugin: &Arc<Plugin>| {
-                let idle = entry.query_instances.lock().pop().filter(|idle| !idle.is_outdated());
-                let mut instance = idle.map_or_else(|| Instance::new(plugin), Ok)?;
-                let checked = instance.check_query(&query, max_ms)?;
-                entry.query_instances.lock().push(instance);
-                let record = |action, text: &dyn std::fmt::Display| {
-                    plugin.shared.log.recent.add(
-                        action,
-                        format!("from {}{text}", query.address),
-                        entry.is_dry_run(),
-                        None,
-                    );
-                };
-                match &checked {
-                    Checked::Reject(reason) => {
-                        record(LogAction::RejectQuery, &format_args!(": {reason}"))
-                    }
-                    Checked::Narrow(_) if entry.is_dry_run() => record(LogAction::NarrowQuery, &""),
-                    _ => {}
-                }
-                Ok(checked)
-            };
-            let name = |checked: &Checked| {
+            let ask = |plugin: &Arc<Plugin>| call_hook(entry, plugin, &query, max_ms);
+            let metric_label = |checked: &Checked| {
                 if matches!(checked, Checked::Reject(_)) { "reject" } else { "accept" }
             };
-            match self.ask_once(entry, ask, name) {
+            match self.ask_once(entry, ask, metric_label) {
                 _ if entry.is_dry_run() => {}
                 Some(Checked::Reject(reason)) => return Err(reason),
                 Some(Checked::Narrow(filters)) => query.filters = filters,
@@ -71,4 +51,35 @@ impl PluginChain {
         }
         Ok(query.filters)
     }
+}
+
+/// Calls one read hook, and logs its verdict. An instance that fails is not used again.
+fn call_hook(
+    entry: &ChainEntry,
+    plugin: &Arc<Plugin>,
+    query: &ClientQuery,
+    max_ms: u64,
+) -> Result<Checked, CallError> {
+    let idle = entry.query_instances.lock().pop();
+    let mut instance = match idle {
+        Some(idle) if !idle.is_outdated() => idle,
+        _ => Instance::new(plugin)?,
+    };
+    let checked = instance.check_query(query, max_ms)?;
+    entry.query_instances.lock().push(instance);
+
+    let record =
+        |action, text| plugin.shared.log.recent.add(action, text, entry.is_dry_run(), None);
+    let address = query.address;
+    match &checked {
+        Checked::Reject(reason) => {
+            record(LogAction::RejectQuery, format!("from {address}: {reason}"))
+        }
+        // A live hook may narrow every query, which would fill the log.
+        Checked::Narrow(_) if entry.is_dry_run() => {
+            record(LogAction::NarrowQuery, format!("from {address}"))
+        }
+        _ => {}
+    }
+    Ok(checked)
 }

@@ -97,12 +97,14 @@ impl Shared {
 
     /// Applies changes of the chain and the owners to what is hidden. Cheap if there are none.
     pub fn update_hiding(&self) {
-        if let Some(hider) = self.hider.get().filter(|_| !self.requests.is_stopped()) {
+        if let Some(hider) = self.hider.get()
+            && !self.requests.is_stopped()
+        {
             hider.update(&self.generation(), &self.services, &self.requests);
         }
     }
 
-    /// Has the events fetched again on which a plugin failed before it recovered.
+    /// Requests a retry of the events on which a plugin has failed, once that plugin works again.
     pub fn report_recoveries(&self) {
         for entry in &self.generation().entries {
             if entry.health.take_recovered() {

@@ -68,17 +68,17 @@ impl PluginSlot {
             return None;
         };
         let _span = tracing::debug_span!("plugin", name = %self.entry.id).entered();
-        plugin.shared.log.recent.begin_call(
-            event,
-            Duration::from_millis(budget.whole_ms()) * MAX_WALL_FACTOR
-                + JOB_TIME * plugin.shared.jobs.is_some().into(),
-        );
+        // The plugin's output may quote the event during this call, and during a job that it queues.
+        let call_time = Duration::from_millis(budget.whole_ms()) * MAX_WALL_FACTOR;
+        let job_time = if plugin.shared.jobs.is_some() { JOB_TIME } else { Duration::ZERO };
+        plugin.shared.log.recent.begin_call(event, call_time + job_time);
         if self.instance.as_ref().is_some_and(Instance::is_outdated) {
             self.instance = self.entry.spare();
         }
         let mut run = |budget: &mut Budget| {
             call(&mut self.instance, plugin, lowered, context, topics, budget, started_at)
         };
+        // A shadow must not use up the time of the plugins after it.
         let called = if plugin.manifest.dry_run { budget.apart(run) } else { run(budget) };
         let elapsed = started_at.elapsed();
         self.entry.health.record_duration(elapsed);
@@ -126,15 +126,20 @@ pub fn call(
             new
         }
     };
-    let (tags, names, keys) = (event.tags(), convert::names(topics), event.keys());
+    let tags = event.tags();
+    let names = convert::names(topics);
+    let keys = event.keys();
     let facts = Facts {
         is_outgoing: context.direction != Direction::In,
         is_written_inside: plugin.shared.private.is_written_inside(topics, context.origin),
         ..event.facts.clone()
     };
     let mut context = convert::context(context, &names, &keys, event.address());
+    // Such a plugin can send what it learns to a server. So it gets nothing about the client, and of the origin only
+    // the name of a topic that it sees anyway.
     if plugin.shared.is_public_only {
-        (context.authenticated, context.address) = (&[], None);
+        context.authenticated = &[];
+        context.address = None;
         if !names.contains(&context.origin.detail) {
             context.origin.detail = "";
         }

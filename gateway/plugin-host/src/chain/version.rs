@@ -1,6 +1,6 @@
 //! The plugins of the chain at one time.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, path::PathBuf, sync::Arc};
 
 use super::entry::ChainEntry;
 use crate::package::manifest::World;
@@ -9,6 +9,19 @@ use crate::package::manifest::World;
 #[derive(Default)]
 pub struct ChainVersion {
     pub entries: Vec<Arc<ChainEntry>>,
+}
+
+/// The place of a plugin in the chain. The first field that differs decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey {
+    /// Plugins with HTTP come last, because the others decide whether an event is public.
+    is_public_only: bool,
+    /// Plugins with an unreadable manifest come first, because they reject all events anyway.
+    order: Option<i32>,
+    main_id: String,
+    /// A shadow comes before its live version, so that it also gets what that one rejects.
+    is_live: bool,
+    folder: PathBuf,
 }
 
 impl ChainVersion {
@@ -31,15 +44,20 @@ impl ChainVersion {
     pub fn new(mut entries: Vec<Arc<ChainEntry>>) -> Self {
         let orders: HashMap<_, _> =
             entries.iter().map(|entry| (entry.id.clone(), entry.order)).collect();
-        // Plugins with an unreadable manifest come first, because they reject all events anyway.
         entries.sort_by_cached_key(|entry| {
-            // A shadow must also get what the old version rejects.
-            let (id, is_live) = (entry.main_id().clone(), *entry.main_id() == entry.id);
-            let order = orders
-                .get(&id)
-                .filter(|_| !is_live)
-                .map_or(entry.order, |live| entry.order.min(*live));
-            (entry.is_public_only, order, id, is_live, entry.folder.clone())
+            let main_id = entry.main_id().clone();
+            let is_live = main_id == entry.id;
+            let order = match orders.get(&main_id) {
+                Some(live_order) if !is_live => entry.order.min(*live_order),
+                _ => entry.order,
+            };
+            SortKey {
+                is_public_only: entry.is_public_only,
+                order,
+                main_id,
+                is_live,
+                folder: entry.folder.clone(),
+            }
         });
         let mut ordered: Vec<Arc<ChainEntry>> = Vec::with_capacity(entries.len());
         for entry in entries {

@@ -1,5 +1,7 @@
-//! Tells the operator's choices from what a package has brought. Both are in the plugin's folder, where they can
-//! be edited, so a record says what the package had.
+//! Distinguishes the operator's choices from the values that a package has brought, so that an update keeps them.
+//!
+//! Both are in the plugin's folder, where the operator can edit them. So a record there says what the package had.
+//! Whatever differs from that record is a choice.
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
@@ -31,9 +33,10 @@ pub const ALL: &[(&str, &[&str])] = &[
     ("download_interval_s", &["download_interval_s"]),
 ];
 
+/// The content of [`RECORD`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The package's values, null if it has none. It lacks those that the operator has chosen.
+    /// The package's value for each name in [`ALL`], or null. [`mark`] removes a name, which then always differs.
     pub values: BTreeMap<String, Value>,
     /// The hashes of a program's files, by path.
     pub files: BTreeMap<String, String>,
@@ -56,6 +59,13 @@ impl Record {
         }
     }
 
+    /// Stands in for a missing record. All values count as choices, and so does a key that the scope lacks.
+    pub fn unknown() -> Self {
+        let outside_scope = ALL.iter().filter(|(_, path)| path[0] != "applies_to");
+        let values = outside_scope.map(|(name, _)| ((*name).to_owned(), Value::Null)).collect();
+        Self { values, files: BTreeMap::new(), config: None }
+    }
+
     /// `None` for a plugin that was copied there, or installed by version 0.2.0.
     pub fn read(folder: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(folder.join(RECORD)).ok()?).ok()
@@ -63,9 +73,8 @@ impl Record {
 
     /// Whether this file is as the package has brought it.
     pub fn has_file(&self, folder: &Path, path: &Path) -> bool {
-        self.files.get(&*path.to_string_lossy()).is_some_and(|known| {
-            fs::read(folder.join(path)).is_ok_and(|bytes| hash(&bytes) == *known)
-        })
+        let Some(packaged) = self.files.get(&*path.to_string_lossy()) else { return false };
+        fs::read(folder.join(path)).is_ok_and(|bytes| hash(&bytes) == *packaged)
     }
 }
 
@@ -83,6 +92,7 @@ pub fn mark(folder: &Path, names: &[&str]) -> io::Result<()> {
     files::replace(&folder.join(RECORD), |draft: &Path| {
         let file = fs::File::create(draft)?;
         serde_json::to_writer(&file, &record)?;
-        files::give_to_owner_of(folder, draft).map(|()| file)
+        files::give_to_owner_of(folder, draft)?;
+        Ok(file)
     })
 }

@@ -14,6 +14,8 @@ use std::{
 use nostr_gateway_sys::files::{self, give_to_owner_of};
 use tempfile::TempDir;
 
+pub use replace::{InstalledConfig, ShadowPlace};
+
 use super::{
     choices::{self, Record},
     folders::previous_folder,

@@ -25,9 +25,10 @@ use crate::{
 impl TestRun {
     fn component_with(&self, capability: &Capability) -> Option<Arc<Plugin>> {
         let LoadedPlugin::Component(plugin, _) = &self.plugin else { return None };
-        plugin.shared.granted.contains(capability).then(|| Arc::clone(plugin))
+        if plugin.shared.granted.contains(capability) { Some(Arc::clone(plugin)) } else { None }
     }
 
+    /// Sets the response for a URL. If the plugin downloads that URL, it gets the new copy at once.
     pub(super) fn script(
         &mut self,
         url: &Url,
@@ -62,7 +63,9 @@ impl TestRun {
         awaited: AwaitedJob,
         event: &Event,
     ) -> Result<TestAnswer, CallError> {
-        let (job, reason) = (awaited.job.clone(), awaited.to_string());
+        let job = awaited.job.clone();
+        let reason = awaited.to_string();
+        // This queues the job.
         drop(awaited);
         Ok(match self.run_jobs(Some((&job, event)))? {
             Some(JobVerdict::Release) => TestAnswer::Released,
@@ -76,19 +79,21 @@ impl TestRun {
         &mut self,
         waiting: Option<(&str, &Event)>,
     ) -> Result<Option<JobVerdict>, CallError> {
-        let (plugin, mut verdict) = (self.component_with(&Capability::JOBS), None);
-        while let Some(plugin) = &plugin
-            && let Some(queue) = &plugin.shared.jobs
-            && let Ok(job) = queue.take()
-        {
+        let Some(plugin) = self.component_with(&Capability::JOBS) else { return Ok(None) };
+        let Some(queue) = &plugin.shared.jobs else { return Ok(None) };
+        let mut verdict = None;
+        while let Ok(job) = queue.take() {
+            // A test never retries a job.
             queue.finish(&job, RunEnd::Done);
-            let waiting = waiting
-                .iter()
-                .filter(|(awaited, _)| *awaited == job)
-                .map(|(_, event)| Event::clone(event));
-            let mut call = JobCall { waiting: waiting.collect(), ..JobCall::default() };
-            let result =
-                Instance::reuse(&mut self.background, plugin)?.run_job(Some(&job), &mut call);
+            let mut call = JobCall::default();
+            if let Some((awaited, event)) = waiting
+                && awaited == job
+            {
+                call.waiting.push(event.clone());
+            }
+            let instance = Instance::reuse(&mut self.background, &plugin)?;
+            let result = instance.run_job(Some(&job), &mut call);
+            // As in the gateway, a verdict counts even if the job fails afterwards.
             match call.verdicts.pop_first() {
                 Some((_, decided)) => verdict = Some(decided),
                 None => result?,
@@ -102,16 +107,12 @@ impl TestRun {
             .component_with(&Capability::QUERIES)
             .filter(|plugin| plugin.manifest.applies_to.covers_query(query));
         let Some(plugin) = plugin else { return Ok(TestAnswer::NotAsked) };
-        Ok(
-            match Instance::reuse(&mut self.read_hook, &plugin)?
-                .check_query(query, self.budget.as_millis() as u64)?
-            {
-                Checked::Accept => TestAnswer::Accept,
-                Checked::Reject(reason) => TestAnswer::Reject(Some(reason)),
-                Checked::Narrow(filters) => {
-                    TestAnswer::Narrow(serde_json::json!(filters).to_string())
-                }
-            },
-        )
+        let instance = Instance::reuse(&mut self.read_hook, &plugin)?;
+        let checked = instance.check_query(query, self.budget.as_millis() as u64)?;
+        Ok(match checked {
+            Checked::Accept => TestAnswer::Accept,
+            Checked::Reject(reason) => TestAnswer::Reject(Some(reason)),
+            Checked::Narrow(filters) => TestAnswer::Narrow(serde_json::json!(filters).to_string()),
+        })
     }
 }

@@ -15,7 +15,7 @@ impl Plugin {
         http::download(&*self.shared.http, url, MAX_BYTES, TIMEOUT).await
     }
 
-    /// Uses a new copy of a file, after putting this many instances with it into `spares`. Returns whether it
+    /// Uses a new copy of a file, after putting `count` instances with it into `spares`. Returns whether it
     /// has changed. Runs guest code.
     ///
     /// # Errors
@@ -29,11 +29,13 @@ impl Plugin {
     ) -> Result<bool, CallError> {
         let Some(downloads) = &self.shared.downloads else { return Ok(false) };
         let mut files = downloads.load_full();
-        if Arc::make_mut(&mut files).insert(url.to_owned(), Some(body.into())).flatten().as_deref()
-            == Some(body)
+        if let Some(Some(present)) = files.get(url)
+            && **present == *body
         {
             return Ok(false);
         }
+        Arc::make_mut(&mut files).insert(url.to_owned(), Some(body.into()));
+        // At least one, because starting it is the check of the file.
         let started =
             (0..count.max(1)).map(|_| Instance::with_files(self, &self.shared, Arc::clone(&files)));
         *spares.lock() = started.collect::<Result<_, _>>()?;

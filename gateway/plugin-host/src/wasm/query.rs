@@ -1,4 +1,7 @@
 //! Converts a client's query for a read hook, and applies the hook's verdict.
+//!
+//! A hook never returns filters, but only further conditions. They are intersected with the client's filters here, so
+//! no plugin can make a query return more.
 
 use nostr_gateway_pipeline::{ClientQuery, QueryVerb, Role};
 use nostr_gateway_protocol::{EventId, Filter, PublicKey, Reason};
@@ -12,11 +15,12 @@ pub enum Checked {
     Narrow(Vec<Filter>),
 }
 
-/// In a record, an empty list would read as no condition.
+/// The filters that the hook sees. One with an empty list matches nothing, but the hook would read that as no condition.
 fn visible(filters: &[Filter]) -> impl Iterator<Item = &Filter> {
     filters.iter().filter(|filter| !filter.matches_nothing())
 }
 
+/// Converts a query to the type in `wit/`.
 pub fn lowered(ClientQuery { verb, filters, topic, address, viewer }: &ClientQuery) -> Query {
     Query {
         verb: match verb {
@@ -50,6 +54,8 @@ fn record(filter: &Filter) -> QueryFilter {
     }
 }
 
+/// Applies a hook's verdict to the filters that it was asked about.
+///
 /// # Errors
 /// When the verdict is invalid.
 pub fn checked(filters: &[Filter], verdict: QueryVerdict) -> Result<Checked, &'static str> {
@@ -61,12 +67,15 @@ pub fn checked(filters: &[Filter], verdict: QueryVerdict) -> Result<Checked, &'s
     if conditions.len() != visible(filters).count() {
         return Err("narrow needs one entry for each filter");
     }
-    let kept = visible(filters)
-        .zip(conditions)
-        .filter_map(|(filter, more)| Some(narrowed(filter.clone(), more?)));
-    let mut kept: Vec<_> =
-        kept.collect::<Option<_>>().ok_or("narrow has an invalid id, key or tag name")?;
+    let mut kept = Vec::new();
+    for (filter, more) in visible(filters).zip(conditions) {
+        // Without conditions, the hook drops the filter.
+        let Some(more) = more else { continue };
+        let filter = narrowed(filter.clone(), more);
+        kept.push(filter.ok_or("narrow has an invalid id, key or tag name")?);
+    }
     if kept.is_empty() {
+        // It matches nothing, so the client gets an ordinary empty answer.
         kept.push(Filter { ids: Some(Vec::new()), ..Filter::default() });
     }
     Ok(Checked::Narrow(kept))
@@ -74,21 +83,22 @@ pub fn checked(filters: &[Filter], verdict: QueryVerdict) -> Result<Checked, &'s
 
 /// Only adds conditions, and removes values from lists. `None` if `more` is invalid.
 fn narrowed(mut filter: Filter, more: QueryFilter) -> Option<Filter> {
-    filter.ids =
-        common(filter.ids, more.ids.iter().map(|id| EventId::parse(id)).collect::<Option<_>>()?);
-    filter.authors = common(
-        filter.authors,
-        more.authors.iter().map(|key| PublicKey::parse(key)).collect::<Option<_>>()?,
-    );
-    filter.kinds = common(filter.kinds, more.kinds);
-    for mut tag in more.tags {
-        let [letter @ (b'a'..=b'z' | b'A'..=b'Z')] = *tag.first()?.as_bytes() else { return None };
-        let own = filter
-            .tags
-            .extract_if(.., |(name, _)| *name == letter)
-            .next()
-            .map(|(_, values)| values);
-        filter.tags.extend(common(own, tag.split_off(1)).map(|values| (letter, values)));
+    let ids = more.ids.iter().map(|id| EventId::parse(id)).collect::<Option<_>>()?;
+    let authors = more.authors.iter().map(|key| PublicKey::parse(key)).collect::<Option<_>>()?;
+    filter.ids = intersection(filter.ids, ids);
+    filter.authors = intersection(filter.authors, authors);
+    filter.kinds = intersection(filter.kinds, more.kinds);
+    for tag in more.tags {
+        let (name, values) = tag.split_first()?;
+        let letter = match *name.as_bytes() {
+            [letter] if letter.is_ascii_alphabetic() => letter,
+            _ => return None,
+        };
+        let index = filter.tags.iter().position(|(own, _)| *own == letter);
+        let own_values = index.map(|index| filter.tags.remove(index).1);
+        if let Some(values) = intersection(own_values, values.to_vec()) {
+            filter.tags.push((letter, values));
+        }
     }
     filter.tags.sort();
     filter.since = filter.since.max(more.since);
@@ -97,7 +107,8 @@ fn narrowed(mut filter: Filter, more: QueryFilter) -> Option<Filter> {
     Some(filter)
 }
 
-fn common<T: Ord>(own: Option<Vec<T>>, mut more: Vec<T>) -> Option<Vec<T>> {
+/// The values that both conditions allow. The client's `None` and the hook's empty list allow all. `own` is sorted.
+fn intersection<T: Ord>(own: Option<Vec<T>>, mut more: Vec<T>) -> Option<Vec<T>> {
     if more.is_empty() {
         return own;
     }

@@ -28,29 +28,33 @@ impl Names {
         names: BTreeMap<String, String>,
     ) -> Self {
         let unsigned = Self { version, signer, names, signature: String::new() };
-        Self {
-            signature: hex::encode(&admin.sign(&unsigned.canonical(topic)).to_bytes()),
-            ..unsigned
-        }
+        let signature = admin.sign(&unsigned.canonical(topic));
+        Self { signature: hex::encode(&signature.to_bytes()), ..unsigned }
     }
 
-    /// Whether these are newer than `other`, and signed by the admin.
+    /// Whether these names replace `other`: they are newer, and signed by the admin.
     pub fn replace(&self, other: &Self, topic: &Topic) -> bool {
-        (self.version, &self.signer) > (other.version, &other.signer)
-            && hex::decode(&self.signature).is_some_and(|signature| {
-                verify(&topic.admin, &self.canonical(topic), &signature).is_ok()
-            })
+        // Two gateways of the admin may sign the same version. All members must then choose the same one.
+        if (self.version, &self.signer) <= (other.version, &other.signer) {
+            return false;
+        }
+        let Some(signature) = hex::decode(&self.signature) else { return false };
+        verify(&topic.admin, &self.canonical(topic), &signature).is_ok()
     }
 
+    /// The bytes that are signed. Each text follows its length, so that no other names have the same bytes.
     fn canonical(&self, topic: &Topic) -> Vec<u8> {
         let mut bytes = [PROTOCOL, b" names\0"].concat();
         topic.write(&mut bytes);
         bytes.extend(self.version.to_be_bytes());
-        for text in
-            [&self.signer].into_iter().chain(self.names.iter().flat_map(|(id, name)| [id, name]))
-        {
+        let mut write = |text: &str| {
             bytes.extend((text.len() as u64).to_be_bytes());
             bytes.extend(text.as_bytes());
+        };
+        write(&self.signer);
+        for (id, name) in &self.names {
+            write(id);
+            write(name);
         }
         bytes
     }

@@ -30,7 +30,8 @@ pub(crate) fn streamed(answer: Answer) -> Streamed {
     answer.map(|body| body.map_err(io::Error::other).boxed_unsync())
 }
 
-/// Also true for the paths of Blossom that are not offered, so that a browser's preflight passes, and it sees the 404.
+/// Whether the path is one of Blossom. That includes those that are not offered, so that a browser's preflight passes,
+/// and the page sees the 404.
 pub(crate) fn is_about_files(request: &Request<Incoming>) -> bool {
     let Some(name) = request.uri().path().strip_prefix('/') else { return false };
     matches!(name, "upload" | "mirror" | "media" | "report")
@@ -82,8 +83,10 @@ fn base_url(client: &Client, listener: ListenerKind, headers: &HeaderMap, relay:
     format!("{scheme}://{host}")
 }
 
-/// The topics in which the secret of a link counts. Links escape, so it counts only on this machine, and not for
-/// a site that names itself and is not allowed. A site must name itself to read the answer (CORS).
+/// The topics in which the secret in a link lets this client read the file.
+///
+/// People pass links on, so a secret counts only on this machine. It does not count for a site that names itself and
+/// is not allowed. A site that hides its name can show the picture, but cannot read its bytes (CORS).
 fn link_topics(client: &Client, headers: &HeaderMap, relay: &Relay) -> BTreeSet<TopicName> {
     if !client.local {
         return BTreeSet::new();

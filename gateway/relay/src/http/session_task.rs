@@ -54,6 +54,6 @@ where
 }
 
 fn metered(upgraded: Upgraded, relay: &Relay) -> io::Result<Box<Metered<ClientStream>>> {
-    let (line, ahead) = ClientStream::new(upgraded)?;
-    Ok(Box::new(Metered::new(line, &ahead, relay.config.max_message_bytes)))
+    let (stream, already_read) = ClientStream::new(upgraded)?;
+    Ok(Box::new(Metered::new(stream, &already_read, relay.config.max_message_bytes)))
 }

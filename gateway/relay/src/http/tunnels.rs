@@ -1,4 +1,6 @@
 //! Notices tunnels and proxies that the configuration does not expect.
+//!
+//! A plain tunnel connects from loopback, so its visitors could get the rights of local programs.
 
 use hyper::{Request, StatusCode, body::Incoming};
 
@@ -13,7 +15,7 @@ const WARNING: &str = "a client has come through a tunnel or proxy, or by anothe
     visitors can pass for local programs: point the tunnel at relay.proxy_listen, which needs access.read and \
     access.write. Local clients must use 127.0.0.1";
 
-/// Refuses their clients while there are no access rules, and tells the operator.
+/// Refuses a client behind a tunnel or proxy while there are no access rules, and warns the operator once.
 pub(super) fn check(
     client: &Client,
     accepted: Accepted,
@@ -24,12 +26,13 @@ pub(super) fn check(
         return None;
     }
     let is_refused = !relay.access.is_set();
+    // Visitors cannot pass for local if their proxy adds a header, or connects from `relay.trusted_proxies`.
     let is_covered =
-        is_forwarded(request.headers()) || client.unnamed && relay.config.proxy_listen.is_empty();
+        is_forwarded(request.headers()) || (client.unnamed && relay.config.proxy_listen.is_empty());
     let is_exposed =
         accepted.listener == ListenerKind::Relay && accepted.peer.is_loopback() && !is_covered;
     if (is_refused || is_exposed) && relay.tunnel_warning.set(WARNING).is_ok() {
         tracing::warn!("{WARNING}");
     }
-    is_refused.then(|| with_cors(text(StatusCode::FORBIDDEN, REFUSAL)))
+    if is_refused { Some(with_cors(text(StatusCode::FORBIDDEN, REFUSAL))) } else { None }
 }

@@ -62,8 +62,11 @@ impl Startup<'_> {
             hosts: config.admin.hosts.clone(),
             metrics: metrics.clone(),
             measure: Box::new({
-                let (gossip, plugins, streams) = (gossip.clone(), plugins.clone(), streams.clone());
-                let (store, dropped) = (store.clone(), metrics.log_lines_dropped.clone());
+                let gossip = gossip.clone();
+                let plugins = plugins.clone();
+                let streams = streams.clone();
+                let store = store.clone();
+                let dropped = metrics.log_lines_dropped.clone();
                 move || {
                     dropped.inner().store(crate::log_queue::dropped(), Ordering::Relaxed);
                     store.measure();
@@ -102,6 +105,8 @@ impl Startup<'_> {
             subscriptions.clone(),
         ));
         self.background.spawn("rooms", rooms.clone().run(self.background.token().clone()));
+        let visit_handler: Option<Arc<dyn VisitHandler>> =
+            if config.topics.join_on_visit > 0 { Some(gossip.membership().clone()) } else { None };
         Relay {
             rooms,
             root: owners,
@@ -130,8 +135,7 @@ impl Startup<'_> {
             reader: store,
             subscriptions,
             topics: joined,
-            visit_handler: (config.topics.join_on_visit > 0)
-                .then(|| gossip.membership().clone() as Arc<dyn VisitHandler>),
+            visit_handler,
             private,
             site_requests,
             own_urls: self.own_urls.clone(),

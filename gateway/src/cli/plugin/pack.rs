@@ -20,18 +20,28 @@ use crate::{
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) fn pack(path: &Path) -> Result<CommandOutput, CommandFailure> {
-    let mut package = Package::unpack(&Package::read(path)?.pack()?)?;
+    // Packed and unpacked first, so that the check sees only what its users will get.
+    let archive = Package::read(path)?.pack()?;
+    let mut package = Package::unpack(&archive)?;
     package.check()?;
     let left_out = remove_secrets(&mut package)?;
     let bytes = package.pack()?;
-    let (id, version) = (&package.manifest.id, &package.manifest.version);
+    let id = &package.manifest.id;
+    let version = &package.manifest.version;
     let folder = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
     let file = in_folder(folder, &format!("{id}-{version}.tar.gz"));
     fs::write(&file, &bytes)
         .map_err(|error| CommandFailure(format!("{}: {error}", file.display())))?;
-    let (file, sha256) = (file.to_string_lossy(), hex::encode(&Sha256::digest(&bytes)));
+    let file = file.to_string_lossy();
+    let sha256 = hex::encode(&Sha256::digest(&bytes));
     Ok(CommandOutput {
-        json: json!({ "id": id, "version": version, "file": file, "sha256": sha256, "left_out": left_out }),
+        json: json!({
+            "id": id,
+            "version": version,
+            "file": file,
+            "sha256": sha256,
+            "left_out": left_out,
+        }),
         text: format!("{sha256}  {file}\n"),
     })
 }
@@ -60,7 +70,8 @@ fn remove_secrets(package: &mut Package) -> Result<Vec<String>, CommandFailure> 
 
 pub(super) fn parse_hash(text: &str) -> Result<String, &'static str> {
     let hash = text.to_ascii_lowercase();
-    hex::decode::<32>(&hash).and(Some(hash)).ok_or("want 64 hexadecimal digits")
+    hex::decode::<32>(&hash).ok_or("want 64 hexadecimal digits")?;
+    Ok(hash)
 }
 
 pub(super) fn as_url(source: &Path) -> Option<&str> {

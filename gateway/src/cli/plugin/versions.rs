@@ -11,7 +11,7 @@ use crate::{
     commands::{
         format::escaped,
         plugin::{
-            choices::{self, NewVersion},
+            choices::{self, NewVersion, VersionChange},
             requirements,
             settings::compile_cache,
         },
@@ -19,7 +19,10 @@ use crate::{
     plugins::{
         ManifestSummary,
         package::{
-            grant_changes::GrantChange, grants::listed, install::InstallError, installed,
+            grant_changes::GrantChange,
+            grants::{Grants, listed},
+            install::{InstallError, InstalledConfig, Package, ShadowPlace},
+            installed,
             manifest::Capability,
         },
     },
@@ -53,6 +56,35 @@ pub struct AddArgs {
     pub output: Output,
 }
 
+impl AddArgs {
+    /// The path or URL. A URL's query is left out, because it may contain an access token.
+    fn source_for_audit(&self) -> String {
+        match pack::as_url(&self.path).and_then(|url| url.split_once('?')) {
+            Some((without_query, _)) => without_query.to_owned(),
+            None => self.path.to_string_lossy().into_owned(),
+        }
+    }
+}
+
+/// Describes what a package needs. Fails if some of that is not granted.
+fn check_grants(package: &Package, granted: &Grants) -> Result<String, CommandFailure> {
+    let manifest = &package.manifest;
+    let requirements = requirements(&ManifestSummary::new(manifest, granted));
+    let missing = granted.missing(&manifest.id, &manifest.capabilities);
+    if missing.is_empty() {
+        return Ok(requirements);
+    }
+    let missing = listed(&missing);
+    let why = if manifest.is_program() {
+        "it is a program and would not be sandboxed. If you trust it"
+    } else {
+        "it needs extra capabilities. To allow them"
+    };
+    Err(CommandFailure(format!(
+        "{requirements}not installed: {why}, add it with --grant {missing}"
+    )))
+}
+
 fn describe(kept: &[String]) -> String {
     if kept.is_empty() {
         String::new()
@@ -68,40 +100,35 @@ impl PluginDirs {
         global: &GlobalArgs,
     ) -> Result<CommandOutput, CommandFailure> {
         let mut package = pack::read(&args.path, args.sha256.as_deref(), global)?;
-        let (mut granted, mut grant) = (self.granted()?, args.grant.clone());
+        let mut granted = self.granted()?;
         let main_id = package.manifest.id.clone();
-        let old = self.details(&main_id).ok().filter(|_| args.replace || args.shadow);
-        let kept = old
-            .as_ref()
-            .map(|old| package.inherit(&old.folder, !args.reset_config))
-            .transpose()?
-            .unwrap_or_default();
-        let was_shadow =
-            old.as_ref().is_some_and(|old| old.manifest.as_ref().is_some_and(|old| old.dry_run));
-        let (is_beside, has_shadow) = (
-            args.shadow && old.is_some() && !was_shadow,
-            installed::has_shadow(&self.dir, &main_id),
-        );
+        let old = if args.replace || args.shadow { self.details(&main_id).ok() } else { None };
+        let mut kept = Vec::new();
+        let mut was_shadow = false;
+        if let Some(old) = &old {
+            let config =
+                if args.reset_config { InstalledConfig::Reset } else { InstalledConfig::Keep };
+            kept = package.inherit(&old.folder, config)?;
+            was_shadow = old.manifest.as_ref().is_some_and(|old| old.dry_run);
+        }
+
+        // Beside a live version, it is installed as ID-shadow, where it replaces any earlier shadow.
+        let is_beside = args.shadow && old.is_some() && !was_shadow;
+        let has_shadow = installed::has_shadow(&self.dir, &main_id);
+        let replace = if is_beside { has_shadow } else { args.replace };
+        let mut grant = args.grant.clone();
         if args.shadow {
-            package.make_shadow(is_beside)?;
+            package.make_shadow(if is_beside {
+                ShadowPlace::BesideLive
+            } else {
+                ShadowPlace::Alone
+            })?;
             grant.extend_from_slice(granted.of(&main_id));
         }
-        let (id, replace) =
-            (package.manifest.id.clone(), if is_beside { has_shadow } else { args.replace });
+        let id = package.manifest.id.clone();
         granted.allow(&id, &grant);
-        let requirements = requirements(&ManifestSummary::new(&package.manifest, &granted));
-        let missing = granted.missing(&id, &package.manifest.capabilities);
-        if !missing.is_empty() {
-            let missing = listed(&missing);
-            let why = if package.manifest.is_program() {
-                "it is a program and would not be sandboxed. If you trust it"
-            } else {
-                "it needs extra capabilities. To allow them"
-            };
-            return Err(CommandFailure(format!(
-                "{requirements}not installed: {why}, add it with --grant {missing}"
-            )));
-        }
+        let requirements = check_grants(&package, &granted)?;
+
         // Stopping it here would let events pass unchecked without the operator's knowledge.
         if replace && self.is_locked_by_program(&id) {
             return Err(CommandFailure(format!(
@@ -114,16 +141,20 @@ impl PluginDirs {
             if kept.is_empty() { error } else { InstallError::Unfit(error.to_string()) }
         })?;
         let folder = package.install(&self.dir, replace)?;
-        // The query of a URL may contain an access token.
-        let from = args.path.to_string_lossy();
-        let from = pack::as_url(&args.path).and_then(|url| url.split('?').next()).unwrap_or(&from);
-        let details = json!({ "id": id, "version": package.manifest.version, "from": from, "replace": replace });
+        let details = json!({
+            "id": id,
+            "version": package.manifest.version,
+            "from": args.source_for_audit(),
+            "replace": replace,
+        });
         Audit::new(&self.data_dir).record(Actor::Operator, "plugin_add", details);
         self.change(&id, GrantChange::Enable(&grant))?;
         let mut message =
             format!("{requirements}installed in {}\n{}", folder.display(), describe(&kept));
         if has_shadow && !is_beside {
-            message += &self.remove(&installed::shadow_id(&id), false)?.text;
+            // The trial is over, because the live version was replaced.
+            let keep_data = false;
+            message += &self.remove(&installed::shadow_id(&id), keep_data)?.text;
         }
         if package.manifest.dry_run {
             let next = if is_beside {
@@ -143,20 +174,15 @@ impl PluginDirs {
     pub(super) fn change_version(
         &self,
         id: &str,
-        is_update: bool,
+        change: VersionChange,
     ) -> Result<CommandOutput, CommandFailure> {
         let folder = self.details(id)?.folder;
-        let Some(NewVersion { version, kept, dropped }) =
-            choices::change_version(&folder, &self.data_dir, id, is_update, &self.granted()?)?
-        else {
+        let new = choices::change_version(&folder, &self.data_dir, id, change, &self.granted()?)?;
+        let Some(NewVersion { version, kept, dropped }) = new else {
             return self.after(id, None, format!("{id} is up to date\n"));
         };
-        let action = if is_update { "plugin_update" } else { "plugin_rollback" };
-        Audit::new(&self.data_dir).record(
-            Actor::Operator,
-            action,
-            json!({ "id": id, "version": version }),
-        );
+        let details = json!({ "id": id, "version": version });
+        Audit::new(&self.data_dir).record(Actor::Operator, change.command_name(), details);
         let mut message = format!("installed {id} {version}\n{}", describe(&kept));
         if !dropped.is_empty() {
             let names = escaped(&dropped.join(", "));
@@ -166,14 +192,13 @@ impl PluginDirs {
     }
 
     pub(super) fn update_all(&self) -> Result<CommandOutput, CommandFailure> {
-        let (mut updated, mut text) = (Vec::new(), String::new());
-        for plugin in installed::list(&self.dir, &self.granted()?)?
-            .iter()
-            .filter(|plugin| plugin.summary.outdated.is_some())
-        {
+        let mut updated = Vec::new();
+        let mut text = String::new();
+        let plugins = installed::list(&self.dir, &self.granted()?)?;
+        for plugin in plugins.iter().filter(|plugin| plugin.summary.outdated.is_some()) {
             let id = &plugin.summary.id;
             let done = self
-                .change_version(id, true)
+                .change_version(id, VersionChange::Update)
                 .map_err(|CommandFailure(why)| CommandFailure(format!("{text}{id}: {why}")))?;
             updated.push(done.json);
             text += &done.text;

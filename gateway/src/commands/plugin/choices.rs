@@ -1,4 +1,4 @@
-//! Sets the operator's choices for a plugin, and changes its version while they stay.
+//! Sets the operator's choices for a plugin, such as its scope and limits, and keeps them across a change of its version.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use crate::{
     plugins::package::{
         choices,
         grants::{Grants, listed},
-        install::{InstallError, Package},
+        install::{InstallError, InstalledConfig, Package},
         manifest::{self, Manifest},
         shipped,
     },
@@ -25,17 +25,24 @@ use crate::{
 
 /// Saves choices, if the plugin starts with them. Returns whether its manifest has changed. Blocks.
 pub fn set(folder: &Path, data_dir: &Path, values: &Map<String, Value>) -> Result<bool, EditError> {
-    let (mut toml, mut names) = (TomlFile::open(&folder.join(manifest::FILE_NAME))?, Vec::new());
+    let mut toml = TomlFile::open(&folder.join(manifest::FILE_NAME))?;
+    let mut names = Vec::new();
     for (key, value) in values {
         let known = choices::ALL.iter().find(|(name, path)| name == key || path.join(".") == *key);
-        let (name, path) = known.ok_or_else(|| EditError::Invalid(format!("unknown key {key:?}; there are {}. For the plugin's own settings, use `plugin config`", joined(choices::ALL.iter().map(|(name, _)| name)))))?;
+        let Some((name, path)) = known else {
+            let all = joined(choices::ALL.iter().map(|(name, _)| name));
+            return Err(EditError::Invalid(format!(
+                "unknown key {key:?}; there are {all}. For the plugin's own settings, use `plugin config`"
+            )));
+        };
         toml.set(path, value)?;
         names.push(*name);
     }
     let invalid = |why: String| {
         EditError::Invalid(format!("cannot set {}: {why}\nnothing was changed", joined(&names)))
     };
-    if !Manifest::parse(&toml.text()).map_err(|error| invalid(error.to_string()))?.is_program() {
+    let manifest = Manifest::parse(&toml.text()).map_err(|error| invalid(error.to_string()))?;
+    if !manifest.is_program() {
         let mut package =
             Package::read(folder).map_err(|error| EditError::Access(error.to_string()))?;
         package.cache = compile_cache(data_dir);
@@ -44,6 +51,23 @@ pub fn set(folder: &Path, data_dir: &Path, values: &Map<String, Value>) -> Resul
     choices::mark(folder, &names).map_err(|error| EditError::Access(error.to_string()))?;
     toml.save()?;
     Ok(toml.is_changed())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum VersionChange {
+    /// To the version that this gateway ships.
+    Update,
+    /// To the version that the installed one has replaced.
+    Rollback,
+}
+
+impl VersionChange {
+    pub const fn command_name(self) -> &'static str {
+        match self {
+            Self::Update => "plugin_update",
+            Self::Rollback => "plugin_rollback",
+        }
+    }
 }
 
 /// The result of [`change_version`].
@@ -61,18 +85,22 @@ pub fn change_version(
     folder: &Path,
     data_dir: &Path,
     id: &str,
-    is_update: bool,
+    change: VersionChange,
     granted: &Grants,
 ) -> Result<Option<NewVersion>, InstallError> {
-    let mut package = if is_update {
-        Package::shipped(Path::new(id)).map_err(|_| InstallError::NotShipped(id.to_owned()))
-    } else {
-        Package::previous(folder, id)
-    }?;
-    let is_newest = |old: Manifest| shipped::newer(id, &old.version, old.is_program()).is_none();
-    if is_update && Manifest::read(&folder.join(manifest::FILE_NAME)).is_ok_and(is_newest) {
-        return Ok(None);
-    }
+    let mut package = match change {
+        VersionChange::Update => {
+            let package = Package::shipped(Path::new(id))
+                .map_err(|_| InstallError::NotShipped(id.to_owned()))?;
+            if let Ok(installed) = Manifest::read(&folder.join(manifest::FILE_NAME))
+                && shipped::newer(id, &installed.version, installed.is_program()).is_none()
+            {
+                return Ok(None);
+            }
+            package
+        }
+        VersionChange::Rollback => Package::previous(folder, id)?,
+    };
     let missing = granted.missing(id, &package.manifest.capabilities);
     if !missing.is_empty() {
         return Err(InstallError::Broken(format!(
@@ -82,12 +110,15 @@ pub fn change_version(
     }
     package.cache = compile_cache(data_dir);
     let own_manifest = package.text().to_owned();
-    let kept = package.inherit(folder, true)?;
+    let kept = package.inherit(folder, InstalledConfig::Keep)?;
     let checked = if package.manifest.is_program() {
         package.check_program().map(|()| Vec::new())
     } else {
         match package.check() {
-            Err(_) if !is_update => package.keep_fitting_settings(&own_manifest),
+            // A setting that only the later version knows must not prevent the way back.
+            Err(_) if change == VersionChange::Rollback => {
+                package.keep_fitting_settings(&own_manifest)
+            }
             checked => checked.map(|()| Vec::new()),
         }
     };
@@ -97,7 +128,9 @@ pub fn change_version(
         )),
         error => error,
     })?;
-    package.install(&folder.parent().map(PathBuf::from).unwrap_or_default(), true)?;
+    let plugins_dir = folder.parent().map(PathBuf::from).unwrap_or_default();
+    let replace = true;
+    package.install(&plugins_dir, replace)?;
     Ok(Some(NewVersion { version: package.manifest.version, kept, dropped }))
 }
 
@@ -113,7 +146,8 @@ impl Command for PluginSet {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (plugins, Self { id, set: values }) = (gateway.core()?.plugins.clone(), self.clone());
+        let plugins = gateway.core()?.plugins.clone();
+        let Self { id, set: values } = self.clone();
         let data_dir = gateway.data_dir.clone();
         tasks::blocking(move || {
             let folder = folder_of(&plugins, &id)?;
@@ -132,19 +166,26 @@ impl Command for PluginSet {
     }
 }
 
+/// The commands `plugin_update` and `plugin_rollback`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeVersion<const UPDATE: bool> {
     id: String,
 }
 
+impl<const UPDATE: bool> ChangeVersion<UPDATE> {
+    const CHANGE: VersionChange =
+        if UPDATE { VersionChange::Update } else { VersionChange::Rollback };
+}
+
 impl<const UPDATE: bool> Command for ChangeVersion<UPDATE> {
-    const NAME: &str = if UPDATE { "plugin_update" } else { "plugin_rollback" };
+    const NAME: &str = Self::CHANGE.command_name();
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (plugins, id, data_dir) =
-            (gateway.core()?.plugins.clone(), self.id.clone(), gateway.data_dir.clone());
+        let plugins = gateway.core()?.plugins.clone();
+        let id = self.id.clone();
+        let data_dir = gateway.data_dir.clone();
         tasks::blocking(move || {
             let folder = folder_of(&plugins, &id)?;
             // A stolen session must not choose the code that runs outside the sandbox.
@@ -155,7 +196,7 @@ impl<const UPDATE: bool> Command for ChangeVersion<UPDATE> {
                 ));
             }
             let granted = Grants::read(&data_dir).map_err(CommandError::failed)?;
-            let changed = change_version(&folder, &data_dir, &id, UPDATE, &granted)
+            let changed = change_version(&folder, &data_dir, &id, Self::CHANGE, &granted)
                 .map_err(CommandError::failed)?
                 .is_some();
             Ok(Changed { state: load(&plugins, &id, &folder)?, id, changed })

@@ -21,7 +21,7 @@ use crate::{
         package::{
             grant_changes::{self, GrantChange},
             grants::Grants,
-            install::Package,
+            install::{Package, ShadowPlace},
             installed,
             manifest::{Capability, Manifest},
             shipped,
@@ -264,7 +264,7 @@ impl Command for PluginInstall {
                 return Err(CommandError::refused(format!("{id} is already installed")));
             }
             if shadow {
-                package.make_shadow(false).map_err(CommandError::failed)?;
+                package.make_shadow(ShadowPlace::Alone).map_err(CommandError::failed)?;
             }
             let manifest = &package.manifest;
             let grants =

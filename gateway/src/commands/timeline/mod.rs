@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub use status::{State, TimelineStatus};
 
@@ -17,7 +17,7 @@ use super::{
     owner::{KEY_HELP, KeyParser},
 };
 use crate::{
-    config::{ConfigFile, Loaded, Sources},
+    config::{Config, ConfigFile, Loaded, Sources},
     page::Role,
     pipeline::config::TopicsConfig,
     protocol::{PublicKey, TopicName, normal_url},
@@ -75,10 +75,13 @@ pub struct TurnedOn {
     running: bool,
 }
 
+/// The old values, followed by the new ones that they lack.
 fn merged<T: PartialEq + Clone>(old: &[T], new: &[T]) -> Vec<T> {
     let mut all = old.to_vec();
     for value in new {
-        all.extend((!all.contains(value)).then(|| value.clone()));
+        if !all.contains(value) {
+            all.push(value.clone());
+        }
     }
     all
 }
@@ -86,10 +89,7 @@ fn merged<T: PartialEq + Clone>(old: &[T], new: &[T]) -> Vec<T> {
 impl TimelineOn {
     /// Writes the stream into the file, or adds the key to the one that is there. Blocks.
     pub fn edit(&self, sources: &Sources, running: bool) -> Result<TurnedOn, CommandError> {
-        let given: Option<Vec<String>> = self.relays.iter().map(|url| normal_url(url)).collect();
-        let why =
-            "not a relay URL; write it like wss://relay.example.org, without user and password";
-        let given = merged(&[], &given.ok_or_else(|| CommandError::invalid(why))?);
+        let given = self.given_relays()?;
         let mut file = ConfigFile::open(sources)?;
         let config = file.load()?.config;
         let old = config.upstream.iter().find(|stream| stream.is_timeline());
@@ -98,38 +98,16 @@ impl TimelineOn {
             Some(old) => old.discover.clone(),
             None => INDEX_RELAYS.map(str::to_owned).into(),
         };
-        let follow = merged(old.map_or(&[], |old| &old.follow), &[self.key]);
-        let mut keys = vec![("follow", json!(Vec::from_iter(follow.iter().map(PublicKey::npub))))];
-        // The relays of other keys stay.
-        let others = old.filter(|_| follow.len() > 1);
-        keys.push(("discover", json!(merged(others.map_or(&[], |old| &old.discover), &relays))));
-        if !given.is_empty() {
-            keys.push(("fallback", json!(merged(others.map_or(&[], |old| &old.fallback), &given))));
-        }
-        keys.extend(self.allow_private_relays.then_some(("allow_private_relays", json!(true))));
-        let name =
-            old.map_or_else(|| file.free_stream_name("ws://timeline"), |old| Ok(old.name.clone()))?;
-        if old.is_some() {
-            file.change_stream(&name, &keys)?;
-        } else {
-            keys.extend([
-                ("local", json!(true)),
-                ("context", json!(true)),
-                ("history", json!("30d")),
-            ]);
-            keys.extend([("filter", json!({ "kinds": KINDS })), ("max_relays", json!(MAX_RELAYS))]);
-            file.add_stream(&name, &keys)?;
-        }
-        if self.outbox {
-            file.set("outbox.enabled", "true")?;
-            let mut discover = config.outbox.discover.clone();
-            discover.retain(|url| {
-                others.is_some() || old.is_none_or(|old| !old.discover.contains(url))
-            });
-            file.set("outbox.discover", &json!(merged(&discover, &relays)).to_string())?;
-            if self.allow_private_relays || old.is_some_and(|old| old.allow_private_relays) {
-                file.set("outbox.allow_private_relays", "true")?;
+        let settings = self.stream_settings(old, &relays, &given);
+        let name = match old {
+            Some(old) => {
+                file.change_stream(&old.name, &settings)?;
+                old.name.clone()
             }
+            None => add_stream(&mut file, settings)?,
+        };
+        if self.outbox {
+            self.turn_outbox_on(&mut file, &config, old, &relays)?;
         }
         let left_topics =
             if self.leave_default_topics { leave_default_topics(&mut file)? } else { Vec::new() };
@@ -146,6 +124,89 @@ impl TimelineOn {
             running,
         })
     }
+
+    /// The URLs of `--relay`, normalized and without duplicates.
+    fn given_relays(&self) -> Result<Vec<String>, CommandError> {
+        let urls: Option<Vec<String>> = self.relays.iter().map(|url| normal_url(url)).collect();
+        let why =
+            "not a relay URL; write it like wss://relay.example.org, without user and password";
+        let urls = urls.ok_or_else(|| CommandError::invalid(why))?;
+        Ok(merged(&[], &urls))
+    }
+
+    /// Whether the timeline also serves other keys. Their relays then stay. Otherwise the new relays replace the old.
+    fn has_other_keys(&self, timeline: &UpstreamConfig) -> bool {
+        timeline.follow.iter().any(|key| *key != self.key)
+    }
+
+    /// The settings that follow from the arguments.
+    fn stream_settings(
+        &self,
+        old: Option<&UpstreamConfig>,
+        relays: &[String],
+        given: &[String],
+    ) -> Vec<(&'static str, Value)> {
+        let mut follow = vec![self.key];
+        let mut discover = merged(&[], relays);
+        let mut fallback = given.to_vec();
+        if let Some(old) = old
+            && self.has_other_keys(old)
+        {
+            follow = merged(&old.follow, &follow);
+            discover = merged(&old.discover, &discover);
+            fallback = merged(&old.fallback, &fallback);
+        }
+        let follow = Vec::from_iter(follow.iter().map(PublicKey::npub));
+        let mut settings = vec![("follow", json!(follow)), ("discover", json!(discover))];
+        // Index relays have no notes, so only given relays are a fallback.
+        if !given.is_empty() {
+            settings.push(("fallback", json!(fallback)));
+        }
+        if self.allow_private_relays {
+            settings.push(("allow_private_relays", json!(true)));
+        }
+        settings
+    }
+
+    /// Lets the outbox look for relay lists where the timeline does.
+    fn turn_outbox_on(
+        &self,
+        file: &mut ConfigFile,
+        config: &Config,
+        old: Option<&UpstreamConfig>,
+        relays: &[String],
+    ) -> Result<(), CommandError> {
+        file.set("outbox.enabled", "true")?;
+        let mut discover = config.outbox.discover.clone();
+        if let Some(old) = old
+            && !self.has_other_keys(old)
+        {
+            discover.retain(|url| !old.discover.contains(url));
+        }
+        file.set("outbox.discover", &json!(merged(&discover, relays)).to_string())?;
+        if self.allow_private_relays || old.is_some_and(|old| old.allow_private_relays) {
+            file.set("outbox.allow_private_relays", "true")?;
+        }
+        Ok(())
+    }
+}
+
+/// Adds the stream of a new timeline, and returns its name.
+fn add_stream(
+    file: &mut ConfigFile,
+    mut settings: Vec<(&'static str, Value)>,
+) -> Result<String, CommandError> {
+    // A stream is named after the host in a URL.
+    let name = file.free_stream_name("ws://timeline")?;
+    settings.extend([
+        ("local", json!(true)),
+        ("context", json!(true)),
+        ("history", json!("30d")),
+        ("filter", json!({ "kinds": KINDS })),
+        ("max_relays", json!(MAX_RELAYS)),
+    ]);
+    file.add_stream(&name, &settings)?;
+    Ok(name)
 }
 
 fn public_defaults(topics: &TopicsConfig) -> Vec<TopicName> {
@@ -185,7 +246,8 @@ impl Command for TimelineOn {
 
     async fn run(&self, gateway: &Context) -> Result<TurnedOn, CommandError> {
         let on = self.clone();
-        let reply = config_file::change(gateway, move |sources| on.edit(sources, true)).await?;
+        let running = true;
+        let reply = config_file::change(gateway, move |sources| on.edit(sources, running)).await?;
         gateway.running()?.owners.add(self.key).await?;
         gateway.running()?.streams.resume(&reply.name).await?;
         Ok(reply)
@@ -197,7 +259,7 @@ impl Command for TimelineOn {
 
     /// With private addresses, other people's lists would lead into the local network.
     fn page_role(&self) -> Option<Role> {
-        (!self.allow_private_relays).then_some(Role::Operator)
+        if self.allow_private_relays { None } else { Some(Role::Operator) }
     }
 
     fn text(&self, reply: &TurnedOn) -> String {
@@ -261,7 +323,8 @@ impl Command for TimelineOff {
     type Reply = TurnedOff;
 
     async fn run(&self, gateway: &Context) -> Result<TurnedOff, CommandError> {
-        config_file::change(gateway, |sources| Self::edit(sources, true)).await
+        let running = true;
+        config_file::change(gateway, move |sources| Self::edit(sources, running)).await
     }
 
     fn audit(&self, _: Option<&TurnedOff>) -> Audited {

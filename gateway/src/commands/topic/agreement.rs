@@ -27,7 +27,7 @@ use crate::{
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Agreement {
-    /// The last one, since the start.
+    /// The last comparison since the gateway's start.
     pub(super) comparison: Option<Compared>,
     /// What this gateway has seen and does not store, whether or not a neighbor still has it.
     left_out: Differences,
@@ -47,7 +47,7 @@ pub struct Compared {
     pub(super) files: ComparedFiles,
     /// Counting stopped at a limit.
     approximate: bool,
-    /// Numbers of neighbors.
+    /// The number of neighbors that could not be compared.
     pub(super) not_compared: usize,
     /// The [`State`] has changed since.
     outdated: bool,
@@ -58,14 +58,24 @@ pub struct Compared {
 /// The last comparison of each joined topic.
 pub type Comparisons = Mutex<HashMap<TopicName, Compared>>;
 
-/// The topic's [version](EventReader::version), refused deliveries and neighbors.
-type State = (u64, u64, BTreeSet<String>);
+/// A comparison holds as long as none of this changes.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct State {
+    /// See [`EventReader::version`].
+    version: u64,
+    refused_deliveries: u64,
+    neighbors: BTreeSet<String>,
+}
 
 fn state(gateway: &Context, topic: &TopicName) -> State {
     let neighbors = status(gateway, topic).into_iter().flat_map(|topic| topic.neighbors);
     let deliveries = gateway.store.budgets().deliveries().into_iter();
     let refused = deliveries.filter(|((name, _), _)| name == topic).map(|(_, all)| all.refused);
-    (gateway.store.version(topic), refused.sum(), neighbors.map(|neighbor| neighbor.id).collect())
+    State {
+        version: gateway.store.version(topic),
+        refused_deliveries: refused.sum(),
+        neighbors: neighbors.map(|neighbor| neighbor.id).collect(),
+    }
 }
 
 pub(super) fn neighbors(count: usize) -> String {
@@ -81,29 +91,32 @@ impl Compared {
         let state = state(gateway, topic);
         let found = gateway.gossip()?.membership().compare(topic).await;
         let missing = Vec::from_iter(found.missing_here);
-        let (mut tally, others) = gateway.store.explain_missing(topic.clone(), missing).await?;
-        let unsent = others.iter().filter(|id| found.unsent.contains(id)).count();
+        let (mut tally, unexplained) =
+            gateway.store.explain_missing(topic.clone(), missing).await?;
+        let unsent = unexplained.iter().filter(|id| found.unsent.contains(id)).count();
         *tally.entry((DiscardReason::Refused, None)).or_default() += unsent;
-        // Followed authors have no window, so a recorded rule is the better reason.
-        let mut outside = found.outside_window.len();
-        let old =
-            gateway.store.explain_missing(topic.clone(), Vec::from_iter(found.outside_window));
-        for (cause, events) in old.await?.0 {
-            if cause.0 != DiscardReason::EvictedStranger {
-                *tally.entry(cause).or_default() += events;
+        // The events of followed authors are fetched at any age. So if an old event has a recorded cause, that explains
+        // it better than the window does.
+        let old = Vec::from_iter(found.outside_window);
+        let mut outside = old.len();
+        let (causes, _) = gateway.store.explain_missing(topic.clone(), old).await?;
+        for ((reason, plugin), events) in causes {
+            if reason != DiscardReason::EvictedStranger {
+                *tally.entry((reason, plugin)).or_default() += events;
                 outside -= events;
             }
         }
         let mut differences = Differences::of(tally);
-        let of_others = match progress {
+        let likely_cause = match progress {
             SyncProgress { over_budget: 1.., .. } => Why::OverBudget,
             SyncProgress { failed_events: 1.., .. } => Why::Failed,
             _ => Why::Pending,
         };
-        differences.add(of_others, others.len() - unsent);
+        differences.add(likely_cause, unexplained.len() - unsent);
         differences.add(Why::MissingThere, found.missing_there.len());
         differences.add(Why::OutsideWindow, outside);
-        let (approximate, not_compared) = (found.is_cut, found.not_compared);
+        let approximate = found.is_cut;
+        let not_compared = found.not_compared;
         let in_sync = differences.0.is_empty() && found.compared > 0 && not_compared == 0;
         Ok(Self {
             at: unix_now(),
@@ -117,6 +130,20 @@ impl Compared {
         })
     }
 
+    /// The result and its age in one line; `None` if it says nothing about the present.
+    fn summary(&self) -> Option<String> {
+        let mut parts = Vec::new();
+        if self.in_sync && !self.outdated {
+            parts.push("in sync".to_owned());
+        }
+        parts.extend(self.differences_text());
+        parts.extend(self.not_compared_text());
+        if parts.is_empty() {
+            return None;
+        }
+        Some(format!("{} ({})", parts.join("; "), ago(Some(self.at))))
+    }
+
     pub(super) fn differences_text(&self) -> Option<String> {
         let at_least = if self.approximate { "at least " } else { "" };
         let events = self.differences.text("event differs", "events differ");
@@ -126,7 +153,10 @@ impl Compared {
     }
 
     pub(super) fn not_compared_text(&self) -> Option<String> {
-        let neighbors = neighbors(Some(self.not_compared).filter(|count| *count > 0)?);
+        if self.not_compared == 0 {
+            return None;
+        }
+        let neighbors = neighbors(self.not_compared);
         Some(format!("not compared with {neighbors} (an older version, or no answer)"))
     }
 }
@@ -141,16 +171,7 @@ impl Agreement {
         });
         let mut left_out = Differences::of(gateway.store.tally_discarded(topic).await?);
         left_out.0.retain(|one| one.why != Why::Obsolete);
-        let last = comparison.as_ref().and_then(|last| {
-            let is_equal = last.in_sync && !last.outdated;
-            let parts = [
-                is_equal.then(|| "in sync".to_owned()),
-                last.differences_text(),
-                last.not_compared_text(),
-            ];
-            let parts = Vec::from_iter(parts.into_iter().flatten());
-            (!parts.is_empty()).then(|| format!("{} ({})", parts.join("; "), ago(Some(last.at))))
-        });
+        let last = comparison.as_ref().and_then(Compared::summary);
         let follows = gateway.gossip()?.follow_coverage(topic);
         let mut this = Self { comparison, left_out, follows, summary: Vec::new() };
         let last = last.unwrap_or_else(|| "not compared".to_owned());

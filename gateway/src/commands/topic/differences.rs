@@ -18,7 +18,7 @@ pub enum Why {
     Obsolete,
     /// New, or not fetched for another passing reason.
     Pending,
-    /// Neighbors do not tell why.
+    /// Stored here, but not by a neighbor. Neighbors do not tell why.
     MissingThere,
     OutsideWindow,
 }
@@ -89,8 +89,11 @@ impl Differences {
     /// Like `3 events differ: 2 refused by a ban, 1 outside the window`; `None` without any.
     pub fn text(&self, singular: &str, plural: &str) -> Option<String> {
         let total = self.0.iter().map(|one| one.events as u64).sum();
+        if total == 0 {
+            return None;
+        }
         let causes = Vec::from_iter(self.0.iter().map(Difference::text)).join(", ");
-        (total > 0).then(|| format!("{}: {causes}", pluralize(total, singular, plural)))
+        Some(format!("{}: {causes}", pluralize(total, singular, plural)))
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use crate::{
     commands::{CommandError, Context, execution::Steps},
     gossip::SyncProgress,
+    pipeline::files::MemberScope,
     plural::pluralize,
     protocol::TopicName,
 };
@@ -53,7 +54,7 @@ impl ComparedFiles {
         }
         let mut only_here = 0;
         if events.compared > 0 {
-            only_here = files.copies_in_topic(topic, false).await.only_here;
+            only_here = files.copies_in_topic(topic, MemberScope::Neighbors).await.only_here;
         }
         Ok(Self { here: files.in_topic(topic), only_here })
     }

@@ -20,7 +20,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MIN_ID_CHARS: usize = 4;
 
-/// A gateway of an earlier release answers `topic rotate` only with the name.
+/// All fields but the name have defaults, because an earlier release answers `topic rotate` with only that.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Members {
     pub name: TopicName,
@@ -38,10 +38,9 @@ pub struct Members {
 
 impl Members {
     pub async fn read(gateway: &Context, name: &TopicName) -> Result<Self, CommandError> {
-        let list = gateway
-            .gossip()?
-            .membership()
-            .members(name, &PeerNames {}.run(gateway).await?.names)?;
+        let membership = gateway.gossip()?.membership();
+        let own_names = PeerNames {}.run(gateway).await?.names;
+        let list = membership.members(name, &own_names)?;
         Ok(Self {
             name: name.clone(),
             list,
@@ -51,6 +50,7 @@ impl Members {
         })
     }
 
+    /// Reads the members until they meet a condition, or for [`HANDSHAKE_TIMEOUT`].
     pub async fn wait_for(
         gateway: &Context,
         name: &TopicName,
@@ -66,15 +66,16 @@ impl Members {
         }
     }
 
-    /// The members after a command, which has ended the invites of `self` if it `has_removed` one.
+    /// The members after a command, once those that are online have heard of it. `self` is the list before the
+    /// command, and `removed` has the members that it has removed. A removal ends all invites.
     pub async fn after_change(
         self,
         gateway: &Context,
-        has_removed: bool,
+        removed: &[String],
     ) -> Result<Self, CommandError> {
         let mut after =
             Self::wait_for(gateway, &self.name, |list| list.removals.is_empty()).await?;
-        if has_removed {
+        if !removed.is_empty() {
             after.ended_invites = self.list.open_invites;
             let missing = gateway.running()?.files.in_topic(&self.name).missing;
             after.missing_files = missing.iter().map(|one| one.files).reduce(u64::saturating_add);
@@ -102,10 +103,18 @@ impl Members {
     }
 
     pub fn removals(&self) -> String {
-        self.list.removals.iter().map(|removal| format!("not yet known to have heard that {} is removed, and may still send to it: {}\n", plain(&removal.name), joined(&removal.uninformed))).collect()
+        let mut text = String::new();
+        for removal in &self.list.removals {
+            let name = plain(&removal.name);
+            let members = joined(&removal.uninformed);
+            text += &format!(
+                "not yet known to have heard that {name} is removed, and may still send to it: {members}\n"
+            );
+        }
+        text
     }
 
-    /// A member may have admitted their holders, while this gateway was offline.
+    /// Warns of the ended invites, because a member may have admitted their holders while this gateway was offline.
     pub fn ended_invites(&self) -> String {
         if self.ended_invites.is_empty() {
             return String::new();
@@ -116,7 +125,7 @@ impl Members {
         )
     }
 
-    /// Who reads through the gateways of the other members.
+    /// Lists the guests and readers at each member's gateway.
     fn readers(&self) -> String {
         let mut text = String::new();
         for member in &self.list.members {
@@ -146,23 +155,7 @@ impl Members {
             let why = String::from_iter(list.not_accepted.iter().map(|why| format!("{why}\n")));
             return format!("waiting for a member to admit this gateway\n{why}");
         }
-        let rows = Vec::from_iter(list.members.iter().map(|member| {
-            vec![
-                plain(&member.name) + if member.is_admin { " (admin)" } else { "" },
-                member.short_id.clone(),
-                if member.is_self {
-                    "this gateway".to_owned()
-                } else if member.online {
-                    "online".to_owned()
-                } else if member.refuses {
-                    "refuses this gateway".to_owned()
-                } else {
-                    ago(member.last_seen)
-                },
-                if member.has_secret { "current" } else { "not confirmed" }.to_owned(),
-                joined(&member.writers),
-            ]
-        }));
+        let rows = Vec::from_iter(list.members.iter().map(row));
         let mut text = table(&["NAME", "ID", "LAST SEEN", "SECRET", "WRITES FROM IT"], &rows);
         text.extend(self.guests.iter().map(|guest| format!("guest: {guest}\n")));
         text += &self.readers();
@@ -200,6 +193,27 @@ impl Members {
         }
         lines.concat()
     }
+}
+
+fn row(member: &MemberStatus) -> Vec<String> {
+    let role = if member.is_admin { " (admin)" } else { "" };
+    let last_seen = if member.is_self {
+        "this gateway".to_owned()
+    } else if member.online {
+        "online".to_owned()
+    } else if member.refuses {
+        "refuses this gateway".to_owned()
+    } else {
+        ago(member.last_seen)
+    };
+    let secret = if member.has_secret { "current" } else { "not confirmed" };
+    vec![
+        plain(&member.name) + role,
+        member.short_id.clone(),
+        last_seen,
+        secret.to_owned(),
+        joined(&member.writers),
+    ]
 }
 
 /// Like `for Carol; 2 without a name, for one gateway`.

@@ -57,9 +57,10 @@ impl Command for TopicRemove {
 
     async fn run(&self, gateway: &Context) -> Result<Members, CommandError> {
         let members = Members::read(gateway, &self.name).await?;
-        let id = members.find(&self.member)?;
-        gateway.gossip()?.membership().rotate(&self.name, &[id], Some(0)).await?;
-        members.after_change(gateway, true).await
+        let removed = [members.find(&self.member)?];
+        let grace_s = Some(0);
+        gateway.gossip()?.membership().rotate(&self.name, &removed, grace_s).await?;
+        members.after_change(gateway, &removed).await
     }
 
     fn audit(&self, _: Option<&Members>) -> Audited {
@@ -112,20 +113,19 @@ impl Command for TopicConfirm {
         let ids = |texts: &[String]| {
             texts.iter().map(|text| members.find(text)).collect::<Result<Vec<_>, _>>()
         };
-        let (remove, mut keep) = (ids(&self.remove)?, ids(&self.keep)?);
-        // A member that never saw what a lost exclusion has removed may suspect the admin's new machine.
-        keep.extend(
-            members
-                .list
-                .members
-                .iter()
-                .filter(|member| member.is_self && member.disputed)
-                .map(|member| member.id.clone()),
-        );
-        let is_open = |member: &&MemberStatus| {
+        let remove = ids(&self.remove)?;
+        let mut keep = ids(&self.keep)?;
+        // A member that does not know which one a lost exclusion has removed may suspect this gateway, if it is the
+        // admin's new machine. The operator need not name it.
+        for member in &members.list.members {
+            if member.is_self && member.disputed {
+                keep.push(member.id.clone());
+            }
+        }
+        let is_undecided = |member: &&MemberStatus| {
             member.disputed && !remove.contains(&member.id) && !keep.contains(&member.id)
         };
-        if let Some(member) = members.list.members.iter().find(is_open) {
+        if let Some(member) = members.list.members.iter().find(is_undecided) {
             return Err(CommandError::refused(format!(
                 "{} was removed, and is listed again; name it with --remove or --keep",
                 member.name.as_ref().unwrap_or(&member.short_id)
@@ -136,7 +136,7 @@ impl Command for TopicConfirm {
             .membership()
             .confirm(&self.name, &remove, &keep, self.share_answers)
             .await?;
-        members.after_change(gateway, !remove.is_empty()).await
+        members.after_change(gateway, &remove).await
     }
 
     fn audit(&self, _: Option<&Members>) -> Audited {

@@ -128,7 +128,7 @@ impl Command for TopicRotate {
         let name = status(gateway, &self.name)?.name;
         let members = Members::read(gateway, &name).await?;
         gateway.gossip()?.membership().rotate(&name, &self.exclude, self.grace_s).await?;
-        members.after_change(gateway, !self.exclude.is_empty()).await
+        members.after_change(gateway, &self.exclude).await
     }
 
     fn audit(&self, _: Option<&Members>) -> Audited {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::files::files_are;
 use crate::{
     commands::{Audited, Command, CommandError, Context, format::escaped},
+    pipeline::files::MemberScope,
     plural::pluralize,
     protocol::TopicName,
 };
@@ -52,7 +53,7 @@ impl TopicCopies {
             is_admin: membership.private_status(&name).is_some_and(|status| status.is_admin),
             events: gateway.store.count_topic_events(name.clone()).await?,
             events_lacked: membership.compare(&name).await.fewest_lacked.map(|count| count as u64),
-            files: files.copies_in_topic(&name, true).await,
+            files: files.copies_in_topic(&name, MemberScope::All).await,
             name,
         })
     }

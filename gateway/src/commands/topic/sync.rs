@@ -53,7 +53,8 @@ impl Synchronized {
         if failed > 0 {
             problems.push(format!("it failed with {}; see the gateway's log", neighbors(failed)));
         }
-        if over_budget > 0 && !self.agreement.comparison.as_ref().is_some_and(|last| last.in_sync) {
+        let comparison = self.agreement.comparison.as_ref();
+        if over_budget > 0 && !comparison.is_some_and(|last| last.in_sync) {
             problems.push(format!(
                 "events were left out with {}, because one side is over its budget or its disk is nearly \
                  full; see `nostr-gateway status`, budget.strangers_bytes and [[topic_budget]]",
@@ -61,9 +62,9 @@ impl Synchronized {
             ));
         }
         // A comparison shows whether another copy of a failed event was accepted.
-        if self.agreement.comparison.as_ref().is_some_and(|last| {
-            last.differences.has(Why::Failed) || last.not_compared > 0 && failed_events > 0
-        }) {
+        if let Some(last) = comparison
+            && (last.differences.has(Why::Failed) || (last.not_compared > 0 && failed_events > 0))
+        {
             problems.push("`nostr-gateway refused` shows why events failed".to_owned());
         }
         problems
@@ -84,7 +85,8 @@ impl Command for TopicSync {
     type Reply = Synchronized;
 
     async fn run(&self, gateway: &Context) -> Result<Synchronized, CommandError> {
-        let (gossip, name) = (gateway.gossip()?, status(gateway, &self.name)?.name);
+        let gossip = gateway.gossip()?;
+        let name = status(gateway, &self.name)?.name;
         if let Err(error) = gateway.store.retry_refused(name.clone()).await {
             tracing::warn!(%error, "cannot retry refused events");
         }
@@ -135,10 +137,16 @@ impl Command for TopicSync {
     fn text(&self, reply: &Synchronized) -> String {
         let Synchronized { name, result, agreement } = reply;
         let last = agreement.comparison.clone().unwrap_or_default();
-        let gossip_only = (result.gossip_only > 0).then(|| {
-            pluralize(result.gossip_only as u64, "neighbor only gossips", "neighbors only gossip")
-                + " and cannot be synchronized"
-        });
+        let gossip_only = if result.gossip_only > 0 {
+            let neighbors = pluralize(
+                result.gossip_only as u64,
+                "neighbor only gossips",
+                "neighbors only gossip",
+            );
+            Some(neighbors + " and cannot be synchronized")
+        } else {
+            None
+        };
         let reasons = Vec::from_iter(last.differences_text().into_iter().chain(reply.problems()));
         let mut not_compared = last.not_compared_text();
         let verdict = if !reasons.is_empty() {
@@ -154,17 +162,16 @@ impl Command for TopicSync {
                 not_compared.take().unwrap_or("not compared".into())
             )
         };
-        let notes = [
-            not_compared,
-            agreement
-                .left_out_text()
-                .filter(|_| last.not_compared > 0 && last.differences.0.is_empty()),
-            last.files.elsewhere_text(),
-            result.since.map(left_out),
-            agreement.follows_text(),
-            gossip_only,
-        ];
-        let parts = Vec::from_iter([verdict].into_iter().chain(notes.into_iter().flatten()));
+        let mut parts = vec![verdict];
+        parts.extend(not_compared);
+        // Without a comparison, what this gateway has left out is the only sign of a difference.
+        if last.not_compared > 0 && last.differences.0.is_empty() {
+            parts.extend(agreement.left_out_text());
+        }
+        parts.extend(last.files.elsewhere_text());
+        parts.extend(result.since.map(left_out));
+        parts.extend(agreement.follows_text());
+        parts.extend(gossip_only);
         format!("{name} {}\n", parts.join("; "))
     }
 }

@@ -74,12 +74,12 @@ const askToDelete = (place, event) =>
  * @type {(place: Place, event: NostrEvent) => HTMLElement}
  */
 export function ownControls(place, event) {
-	const show = () =>
-		element.hasChildNodes() ||
-		element.append(
-			button("Delete", () => askToDelete(place, event), { about: cut(event.content, 30), style: "quiet" }),
-			place.topic && place.isOperator ? delivery(place, event.id) : "",
-		);
+	function show() {
+		if (element.hasChildNodes()) return;
+		const about = cut(event.content, 30);
+		element.append(button("Delete", () => askToDelete(place, event), { about, style: "quiet" }));
+		if (place.topic && place.isOperator) element.append(delivery(place, event.id));
+	}
 	/** @type {HTMLElement} */
 	const element = h("div", { class: "own", "data-author": event.pubkey, onsigned: show });
 	if (event.pubkey === load("author")) show();

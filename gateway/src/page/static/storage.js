@@ -37,6 +37,8 @@ export function deleteSaved() {
 /** @type {(key: string, max: number) => SavedIds} The most recently added ids. */
 export const savedIds = (key, max) => ({
 	has: (id) => load(key).includes(id.slice(-12)),
-	add: (ids) =>
-		save(key, [...new Set([...ids.map((id) => id.slice(-12)), ...load(key).split(" ")])].slice(0, max).join(" ")),
+	add(ids) {
+		const all = new Set([...ids.map((id) => id.slice(-12)), ...load(key).split(" ")]);
+		save(key, [...all].slice(0, max).join(" "));
+	},
 });

@@ -1,4 +1,6 @@
 //! Copies the files of private topics into a backup and out of it, in chunks.
+//!
+//! A backup is one SQLite file. Its table `backup_chunks` has the files, so that none must fit into memory.
 
 use std::{
     fs::{self, File},
@@ -17,15 +19,37 @@ use crate::sqlite;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
+pub(crate) struct ListedFile {
+    pub hash: FileHash,
+    pub path: PathBuf,
+    pub size: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Added {
+    pub count: u64,
+    /// The names of the files that were skipped.
+    pub damaged: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PutError {
+    #[error("cancelled")]
+    Cancelled,
+    #[error(transparent)]
+    Database(#[from] rusqlite::Error),
+}
+
 /// Lists the whole files of a data directory, with their sizes. Skips links, which may lead to a live database.
-pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<(FileHash, PathBuf, u64)>> {
+pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<ListedFile>> {
     let entries = match fs::read_dir(data_dir.join(FOLDER)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,
     };
     let files = entries.into_iter().filter_map(|entry| {
         let size = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
-        Some((hex::decode::<32>(entry.file_name().to_str()?)?, entry.path(), size))
+        let hash = hex::decode(entry.file_name().to_str()?)?;
+        Some(ListedFile { hash, path: entry.path(), size })
     });
     Ok(files.collect())
 }
@@ -37,7 +61,8 @@ pub(crate) fn read<E>(
 ) -> Result<Option<FileHash>, E> {
     #[allow(clippy::disallowed_methods, reason = "not a database: a result of `list`")]
     let Ok(file) = File::open(path) else { return Ok(None) };
-    let (mut digest, mut chunk) = (Sha256::new(), Vec::new());
+    let mut digest = Sha256::new();
+    let mut chunk = Vec::new();
     while let Ok(length) = (&file).take(CHUNK_BYTES).read_to_end(&mut chunk) {
         digest.update(&chunk);
         each(&chunk)?;
@@ -49,38 +74,40 @@ pub(crate) fn read<E>(
     Ok(None)
 }
 
-/// Adds files to a backup. Returns their number, and the names of the damaged ones, which it skips. `progress`
-/// gets the size of each chunk; `Err(None)` means that it has cancelled.
+/// Adds files to a backup, except damaged ones. `progress` gets the size of each chunk, and can cancel.
 pub(super) fn put(
     copy: &mut Connection,
-    files: &[(FileHash, PathBuf, u64)],
+    files: &[ListedFile],
     mut progress: impl FnMut(u64) -> ControlFlow<()>,
-) -> Result<(u64, Vec<String>), Option<rusqlite::Error>> {
+) -> Result<Added, PutError> {
     copy.execute_batch(
         "CREATE TABLE backup_chunks (hash BLOB NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL, \
          PRIMARY KEY (hash, number)) STRICT",
     )?;
-    let (mut count, mut damaged) = (0, Vec::new());
-    for (hash, path, _) in files {
-        let (transaction, mut numbers) = (copy.transaction()?, 0_i64..);
-        let found = read::<Option<rusqlite::Error>>(path, |chunk| {
-            transaction.execute(
-                "INSERT INTO backup_chunks VALUES (?1, ?2, ?3)",
-                (hash, numbers.next(), chunk),
-            )?;
-            progress(chunk.len() as u64).continue_value().ok_or(None)
+    let mut added = Added::default();
+    for ListedFile { hash, path, .. } in files {
+        // It is rolled back if the file turns out to be damaged.
+        let transaction = copy.transaction()?;
+        let mut number = 0_i64;
+        let actual_hash = read(path, |chunk| {
+            transaction
+                .execute("INSERT INTO backup_chunks VALUES (?1, ?2, ?3)", (hash, number, chunk))?;
+            number += 1;
+            progress(chunk.len() as u64).continue_value().ok_or(PutError::Cancelled)
         })?;
-        if found == Some(*hash) {
+        if actual_hash == Some(*hash) {
             transaction.commit()?;
-            count += 1;
+            added.count += 1;
         } else if path.exists() {
-            damaged.push(hex::encode(hash));
+            // A file that the gateway has deleted during the backup is not damaged.
+            added.damaged.push(hex::encode(hash));
         }
     }
-    Ok((count, damaged))
+    Ok(added)
 }
 
-/// Verifies the files of the backup `source`, and writes them into `directory`. Returns their number.
+/// Verifies the files of the backup `source`, and writes them into `directory`. Returns their number. `copy` is the
+/// restored database, from which they are removed. `backup` is the path for error messages.
 pub(super) fn take(
     backup: &Path,
     source: &Connection,
@@ -102,10 +129,12 @@ pub(super) fn take(
     fs::create_dir(&folder).map_err(unwritten)?;
     let mut hashes = source.prepare("SELECT DISTINCT hash FROM backup_chunks").map_err(unread)?;
     let sql = "SELECT content FROM backup_chunks WHERE hash = ?1 ORDER BY number";
-    let (mut chunks, mut count) = (source.prepare(sql).map_err(unread)?, 0);
+    let mut chunks = source.prepare(sql).map_err(unread)?;
+    let mut count = 0;
     for hash in hashes.query_map([], |row| row.get::<_, FileHash>(0)).map_err(unread)? {
         progress().continue_value().ok_or(BackupError::GivenUp)?;
-        let (hash, mut digest) = (hash.map_err(unread)?, Sha256::new());
+        let hash = hash.map_err(unread)?;
+        let mut digest = Sha256::new();
         let name = hex::encode(&hash);
         #[allow(clippy::disallowed_methods, reason = "not a database: the file is new")]
         let mut file = File::create_new(folder.join(&name)).map_err(unwritten)?;

@@ -59,10 +59,13 @@ impl DiscardQueue {
 
     fn write(&self, connection: &Connection, changed: &ChangeTracker) -> rusqlite::Result<()> {
         self.is_scheduled.store(false, Ordering::Release);
-        let (pending, mut topics) = (std::mem::take(&mut *self.pending.lock()), NameIds::topics());
+        let pending = std::mem::take(&mut *self.pending.lock());
+        let mut topics = NameIds::topics();
         for (topic, record) in pending {
-            let topic = topic.map(|topic| topics.get_or_insert(connection, topic.as_str()));
-            let topic = topic.transpose()?.unwrap_or(NO_TOPIC);
+            let topic = match topic {
+                Some(name) => topics.get_or_insert(connection, name.as_str())?,
+                None => NO_TOPIC,
+            };
             // Another copy may have been accepted since.
             if let Some(row) = event_rows::row_of(connection, &record.id)?
                 && event_rows::is_member(connection, topic, record.created_at, row)?

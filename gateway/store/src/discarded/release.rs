@@ -1,6 +1,9 @@
-//! Ends refusals, so that their events are fetched again.
+//! Ends refusals, so that their events are fetched again. That is called releasing them.
 //!
-//! A reader selects the rows, because no index has their causes or authors. Short writer commands change them.
+//! The table `gone` has a row for each discarded event. A released row is deleted, or marked as `wanted`. A marked row
+//! keeps its `step` in the backoff, so an event that a plugin refuses again waits longer.
+//!
+//! No index has the causes or authors, so finding rows is slow. A reader does that, and short writer commands change them.
 
 use nostr_gateway_pipeline::{DiscardReason, StoreError};
 use nostr_gateway_protocol::{EventId, TopicName};
@@ -18,11 +21,14 @@ use crate::{
 const CHUNK: usize = 400;
 /// The bytes of events that are retried in a day, and for one `topic sync`.
 pub(crate) const RETRY_BYTES: u64 = 20_000_000;
-/// The least that an event counts.
+/// A smaller event counts this much, so that the number of retries is limited too.
 const MIN_RETRY_BYTES: u64 = 2_000;
 
 const COLUMNS: &str =
     "topic, part, created_at, id, cause, author, plugin, bytes, queried, retry_at";
+
+/// The SQL condition for [`release`] that leaves out no row.
+const ALL_ROWS: &str = "TRUE";
 
 /// A row of `gone`.
 pub(crate) struct Refusal {
@@ -31,11 +37,14 @@ pub(crate) struct Refusal {
     pub created_at: u64,
     pub id: EventId,
     pub reason: DiscardReason,
+    /// The prefix of the author's key; `None` in the rows of earlier releases.
     pub author: Option<u64>,
     pub plugin: Option<String>,
     /// What a retry counts, in bytes.
     pub cost: u64,
+    /// A query has brought the event, so reconciliation may not find it again.
     is_queried: bool,
+    /// The end of the backoff, in Unix seconds.
     pub retry_at: Option<u64>,
 }
 
@@ -81,7 +90,9 @@ impl Refusal {
             Occasion::Retry | Occasion::Command => "UPDATE gone SET wanted = 1, retry_at = NULL",
         };
         changed.topic(self.topic);
-        changed.has_revoked.set(changed.has_revoked.get() || occasion == Occasion::Changed);
+        if occasion == Occasion::Changed {
+            changed.has_revoked.set(true);
+        }
         if occasion != Occasion::Command {
             changed.release_topic(self.topic, self.created_at);
         }
@@ -89,8 +100,10 @@ impl Refusal {
         if self.is_queried || occasion != Occasion::Retry {
             changed.released_authors.borrow_mut().insert(self.author);
         }
+        // The row may have got another reason since it was read. The reason is the lowest four bits of `cause`.
         let key = "topic = ?1 AND part = ?2 AND created_at = ?3 AND id = ?4 AND cause & 15 = ?5";
-        let (at, cause) = (self.created_at.cast_signed(), number(self.reason));
+        let at = self.created_at.cast_signed();
+        let cause = number(self.reason);
         let mut statement = connection.prepare_cached(&format!("{action} WHERE {key}"))?;
         statement.execute(params![self.topic, self.part, at, self.id.0, cause])
     }
@@ -101,7 +114,11 @@ fn commit(writes: &WriteQueue, rows: Vec<Refusal>, occasion: Occasion) -> Result
         return Ok(0);
     }
     let change = move |connection: &Connection, changed: &ChangeTracker| {
-        rows.iter().map(|row| Ok(row.release(connection, changed, occasion)? as u64)).sum()
+        let mut released = 0;
+        for row in &rows {
+            released += row.release(connection, changed, occasion)? as u64;
+        }
+        Ok(released)
     };
     writes.send_and_wait(|answer| WriteCommand::Run(Box::new(change), answer))
 }
@@ -118,17 +135,26 @@ pub(crate) fn release(
         "SELECT {COLUMNS} FROM gone WHERE (topic, part, created_at, id) > (?1, ?2, ?3, ?4) \
          AND {condition} ORDER BY topic, part, created_at, id"
     ))?;
-    let (mut released, mut after) = (0, (0, 0, 0, [0; 32]));
+    let mut released = 0;
+    let mut after = (0, 0, 0, [0; 32]);
     loop {
         // One query for each chunk, so that no snapshot is held during the commits.
-        let rows = next.query_map(after, Refusal::read)?;
-        let rows = rows.filter(|row| row.as_ref().map_or(true, &mut is_selected));
-        let rows: Vec<Refusal> = rows.take(CHUNK).collect::<Result<_, _>>()?;
-        let last = rows.get(CHUNK - 1);
-        let last = last.map(|row| (row.topic, row.part, row.created_at.cast_signed(), row.id.0));
-        released += commit(writes, rows, occasion)?;
-        let Some(last) = last else { return Ok(released) };
-        after = last;
+        let mut chunk = Vec::new();
+        for row in next.query_map(after, Refusal::read)? {
+            let row = row?;
+            after = (row.topic, row.part, row.created_at.cast_signed(), row.id.0);
+            if is_selected(&row) {
+                chunk.push(row);
+            }
+            if chunk.len() == CHUNK {
+                break;
+            }
+        }
+        let is_last = chunk.len() < CHUNK;
+        released += commit(writes, chunk, occasion)?;
+        if is_last {
+            return Ok(released);
+        }
     }
 }
 
@@ -159,7 +185,7 @@ pub(crate) fn forget_evicted(
 ) -> Result<u64, StoreError> {
     let sql = "SELECT topic FROM topics WHERE name = ?1";
     let id: Option<i64> = connection.query_row(sql, [topic], |row| row.get(0)).optional()?;
-    release(connection, writes, Occasion::Changed, "true", |row| {
+    release(connection, writes, Occasion::Changed, ALL_ROWS, |row| {
         matches!(row.reason, DiscardReason::Evicted | DiscardReason::EvictedStranger)
             && (topic.is_none() || row.topic == NO_TOPIC || Some(row.topic) == id)
     })
@@ -179,7 +205,7 @@ pub(crate) fn set_rules_fingerprint(
     }
     // Commits the queued refusals of the old rules.
     writes.send_and_wait(WriteCommand::flush)?;
-    let released = release(connection, writes, Occasion::Changed, "true", |row| {
+    let released = release(connection, writes, Occasion::Changed, ALL_ROWS, |row| {
         is_retried(row.reason) || matches!(row.reason, Refused | Held | Evicted | EvictedStranger)
     })?;
     // Saved last, so that an interrupted run starts over at the next start.
@@ -209,7 +235,9 @@ impl Store {
             let values = (topic.as_str(), NO_TOPIC, (RETRY_BYTES / MIN_RETRY_BYTES).cast_signed());
             Ok(select.query_map(values, Refusal::read)?.collect::<Result<Vec<_>, _>>()?)
         });
-        let (mut rows, mut used, writes) = (selecting.await?, 0, self.writes.clone());
+        let mut rows = selecting.await?;
+        let mut used = 0;
+        let writes = self.writes.clone();
         rows.retain(|row| {
             used += row.cost;
             used <= RETRY_BYTES

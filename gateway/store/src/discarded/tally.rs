@@ -34,7 +34,8 @@ impl Store {
         }
         let name = topic.clone();
         let counting = self.query(move |connection| {
-            let (started_at, mut tally) = (Instant::now(), Tally::new());
+            let started_at = Instant::now();
+            let mut tally = Tally::new();
             let mut select = connection.prepare_cached(
                 "SELECT cause, plugin FROM gone WHERE topic = (SELECT topic FROM topics WHERE name = ?1)",
             )?;
@@ -57,6 +58,7 @@ impl Store {
         topic: TopicName,
         ids: Vec<EventId>,
     ) -> Result<(Tally, Vec<EventId>), StoreError> {
+        // The reconciliation just before may have discarded some, or stored them after all.
         self.refusals.flush(&self.writes).await;
         self.tallies.lock().remove(&topic);
         let ids = self.missing_of(topic.clone(), ids).await?;
@@ -66,7 +68,8 @@ impl Store {
                  WHERE substr(id, 1, 8) = ?1 AND id = ?2 \
                  AND topic IN (?3, (SELECT topic FROM topics WHERE name = ?4)) ORDER BY topic",
             )?;
-            let (mut tally, mut others) = (Tally::new(), Vec::new());
+            let mut tally = Tally::new();
+            let mut others = Vec::new();
             for id in ids {
                 let values = params![&id.0[..8], id.0, ALL_TOPICS, topic.as_str()];
                 match select.query_row(values, key_of).optional()? {

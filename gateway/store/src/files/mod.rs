@@ -9,7 +9,10 @@ use std::collections::BTreeSet;
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     budget::DiskPressure,
-    files::{FileChange, FileFacts, FileHash, FileStore, LinkSecret, Stored, TopicFile},
+    files::{
+        FileChange, FileFacts, FileHash, FileStore, LinkSecret, NamingTopic, Notes, Stored,
+        TopicFile,
+    },
 };
 use nostr_gateway_protocol::{Event, PublicKey, TopicName, hex};
 use nostr_gateway_sys::clock::unix_now;
@@ -131,13 +134,16 @@ impl FileStore for Store {
         self.memory.changed_files.has_new.notified().boxed()
     }
 
-    fn topics_of(&self, hash: FileHash, for_client: bool) -> Stored<'_, Vec<(TopicName, bool)>> {
+    fn topics_of(&self, hash: FileHash, notes: Notes) -> Stored<'_, Vec<NamingTopic>> {
         let sql = "SELECT DISTINCT topic, topic IN (SELECT topic FROM file_topics WHERE hash = ?1) \
              FROM file_notes AS note WHERE hash = ?1 AND is_stored AND NOT (?2 AND EXISTS ( \
                SELECT 1 FROM events CROSS JOIN hidden \
                WHERE substr(events.id, 1, 8) = substr(note.id, 1, 8) AND events.id = note.id \
                AND hidden.event = events.row AND place IN ('', note.topic)))";
-        self.select(sql, (hash, for_client), |row| Ok((topic(row)?, row.get(1)?))).boxed()
+        self.select(sql, (hash, notes == Notes::Shown), |row| {
+            Ok(NamingTopic { topic: topic(row)?, has_entered: row.get(1)? })
+        })
+        .boxed()
     }
 
     fn is_linked(&self, file: TopicFile, secret: LinkSecret) -> Stored<'_, bool> {

@@ -1,4 +1,7 @@
-//! The table `hidden_ids`: the operator's decisions, which outlive the removal of their events, and cover reposts.
+//! The table `hidden_ids`: the events that the operator has hidden.
+//!
+//! The table `hidden` refers to stored rows, so it forgets an event that is evicted. This one has ids. It hides such an
+//! event again when it returns, and also hides its reposts. In `hidden`, an empty `plugin` stands for the operator.
 
 use nostr_gateway_protocol::{Event, EventId};
 use rusqlite::Connection;
@@ -36,27 +39,46 @@ pub(super) fn restore(
     row: i64,
     event: &Event,
 ) -> rusqlite::Result<bool> {
-    let mut has_any = memory.has_hidden_ids.lock();
-    if has_any.is_none() {
-        *has_any = Some(connection.prepare("SELECT 1 FROM hidden_ids")?.exists([])?);
-    }
-    if *has_any != Some(true) || memory.owners().contains(&event.pubkey) {
+    if !has_decisions(connection, memory)? || memory.owners().contains(&event.pubkey) {
         return Ok(false);
     }
-    let mut added = 0;
-    for (id, reason) in
-        [(event.id, None)].into_iter().chain(reposted(event).map(|id| (id, Some(REPOST))))
-    {
-        if connection.prepare_cached("SELECT 1 FROM hidden_ids WHERE id = ?1")?.exists([id.0])? {
-            let sql = "INSERT OR IGNORE INTO hidden SELECT ?1, place, '', coalesce(?3, reason), NULL, hidden_at \
-                       FROM hidden_ids WHERE id = ?2";
-            added += connection.execute(sql, (row, id.0, reason))?;
-        }
+    let mut added = apply(connection, event.id, row, None)?;
+    if let Some(original) = reposted(event) {
+        added += apply(connection, original, row, Some(REPOST))?;
     }
     Ok(added > 0)
 }
 
-/// Some clients copy the original's tags before its id.
+/// The answer is cached, because it is needed for every stored event, and most gateways have no decisions.
+fn has_decisions(connection: &Connection, memory: &MemoryIndex) -> rusqlite::Result<bool> {
+    let mut cached = memory.has_hidden_ids.lock();
+    if let Some(has_any) = *cached {
+        return Ok(has_any);
+    }
+    let has_any = connection.prepare("SELECT 1 FROM hidden_ids")?.exists([])?;
+    *cached = Some(has_any);
+    Ok(has_any)
+}
+
+/// Hides a row wherever the operator has hidden `id`, with this reason or the saved one. Returns in how many places.
+fn apply(
+    connection: &Connection,
+    id: EventId,
+    row: i64,
+    reason: Option<&str>,
+) -> rusqlite::Result<usize> {
+    if !connection.prepare_cached("SELECT 1 FROM hidden_ids WHERE id = ?1")?.exists([id.0])? {
+        return Ok(0);
+    }
+    let sql = "INSERT OR IGNORE INTO hidden SELECT ?1, place, '', coalesce(?3, reason), NULL, hidden_at \
+        FROM hidden_ids WHERE id = ?2";
+    connection.execute(sql, (row, id.0, reason))
+}
+
+/// The original of a repost. It is the last `e` tag, because some clients copy the original's tags before it.
 fn reposted(event: &Event) -> Option<EventId> {
-    REPOST_KINDS.contains(&event.kind).then(|| EventId::parse(event.tag_values("e").last()?))?
+    if !REPOST_KINDS.contains(&event.kind) {
+        return None;
+    }
+    EventId::parse(event.tag_values("e").last()?)
 }

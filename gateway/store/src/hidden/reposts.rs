@@ -30,16 +30,14 @@ pub(super) fn update_reposts(
     let cost = &mut LookupBudget::new(u64::MAX, Instant::now() + SELECT_TIMEOUT);
     let rows =
         query::select(connection, memory, &filter, None, &Role::Operator.into(), usize::MAX, cost);
-    for row in rows
-        .inspect_err(|error| tracing::warn!(%error, "cannot find the reposts of an event"))
-        .unwrap_or_default()
-    {
-        super::end(
-            connection,
-            changed,
-            "event = ?1 AND plugin = '' AND reason = ?2",
-            (row, REPOST),
-        )?;
+    let rows = rows.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot find the reposts of an event");
+        Vec::new()
+    });
+    for row in rows {
+        // Removes what followed from the earlier decisions, and then applies the present ones.
+        let as_repost = "event = ?1 AND plugin = '' AND reason = ?2";
+        super::end(connection, changed, as_repost, (row, REPOST))?;
         restore(connection, memory, row, &event_rows::read_event(connection, row)?)?;
     }
     Ok(())

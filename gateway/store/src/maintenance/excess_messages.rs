@@ -65,7 +65,9 @@ fn excess(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<Vec<(i64, Tot
         if rule.config.covers(kind) && !spared.contains(row) && !evictor.is_evicted(row) {
             let size = Total { events: 1, bytes: bytes.unsigned_abs() };
             total = total.plus(size);
-            excess.extend(is_beyond_share(total).then_some((row, size)));
+            if is_beyond_share(total) {
+                excess.push((row, size));
+            }
         }
     }
     Ok(excess)

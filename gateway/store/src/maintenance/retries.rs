@@ -1,5 +1,7 @@
-//! Releases the events that plugins did not accept: after their pauses and on request, within a daily quota,
-//! and when their authors become known.
+//! Has the events fetched again that plugins did not accept.
+//!
+//! That happens when an event's backoff ends, or its plugin asks for it, both within a daily quota. It also happens
+//! when the author becomes known, without a quota.
 
 use std::{collections::HashSet, sync::atomic::Ordering};
 
@@ -16,7 +18,7 @@ use crate::{
 const PERIOD_S: u64 = 6 * 3_600;
 const BYTES_PER_PERIOD: u64 = RETRY_BYTES * PERIOD_S / 86_400;
 
-/// The bytes of retries in the present period.
+/// The bytes of retries in the present period. Known authors have their own quota, which no stranger can use up.
 #[derive(Clone, Copy, Default)]
 pub(super) struct RetryQuota {
     period: u64,
@@ -25,51 +27,73 @@ pub(super) struct RetryQuota {
 }
 
 fn is_requested(RetryRequest { plugin, filter }: &RetryRequest, row: &Refusal) -> bool {
+    if row.plugin.as_ref() != Some(plugin) {
+        return false;
+    }
+    let Some(filter) = filter else { return row.reason == DiscardReason::Failed };
     let is_author = |key: &PublicKey| row.author == Some(prefix(&key.0));
-    row.plugin.as_ref() == Some(plugin)
-        && filter.as_ref().map_or(row.reason == DiscardReason::Failed, |filter| {
-            filter.ids.as_ref().is_none_or(|ids| ids.contains(&row.id))
-                && filter.authors.as_ref().is_none_or(|keys| keys.iter().any(is_author))
-                && (filter.since.unwrap_or(0)..=filter.until.unwrap_or(u64::MAX))
-                    .contains(&row.created_at)
-        })
+    filter.ids.as_ref().is_none_or(|ids| ids.contains(&row.id))
+        && filter.authors.as_ref().is_none_or(|keys| keys.iter().any(is_author))
+        && filter.since.is_none_or(|since| row.created_at >= since)
+        && filter.until.is_none_or(|until| row.created_at <= until)
 }
 
 impl Maintenance {
     /// Reads the table only if a pause has ended, or a plugin has made a request. `now` is in Unix seconds.
     pub(super) fn retry(&mut self, now: u64) -> Result<(), StoreError> {
-        let (requests, next) =
-            (self.memory.budgets.retries().take_requests(), &self.memory.next_retry);
+        let requests = self.memory.budgets.retries().take_requests();
+        let next = &self.memory.next_retry;
         let due = next.load(Ordering::Acquire);
-        if due == u64::MAX || requests.is_empty() && now < due {
+        let has_refusals = due != u64::MAX;
+        let has_work = now >= due || !requests.is_empty();
+        if !has_refusals || !has_work {
             return Ok(());
         }
-        let (quota, period) = (&mut self.retry_quota, now / PERIOD_S);
+        let quota = &mut self.retry_quota;
+        let period = now / PERIOD_S;
         if quota.period != period {
             *quota = RetryQuota { period, ..RetryQuota::default() };
         }
         let next_period = (period + 1) * PERIOD_S;
+        // Each row that stays lowers this again.
         next.store(u64::MAX, Ordering::Release);
         let follows = self.memory.budgets.authors().follows().borrow().clone();
-        let is_known = |author| follows.known.binary_search_by_key(&author, |key| prefix(&key.0));
+        let is_known =
+            |author| follows.known.binary_search_by_key(&author, |key| prefix(&key.0)).is_ok();
         let is_selected = |row: &Refusal| {
-            let used = match row.author.map(is_known) {
-                Some(Ok(_)) => &mut quota.of_known,
-                _ => &mut quota.of_strangers,
+            let used = if row.author.is_some_and(is_known) {
+                &mut quota.of_known
+            } else {
+                &mut quota.of_strangers
             };
-            let (at, fits) = (row.retry_at.unwrap_or(0), *used + row.cost <= BYTES_PER_PERIOD);
-            if fits && (at <= now || requests.iter().any(|request| is_requested(request, row))) {
-                *used += row.cost;
-                return true;
+            let retry_at = row.retry_at.unwrap_or(0);
+            if *used + row.cost > BYTES_PER_PERIOD {
+                next.fetch_min(retry_at.max(next_period), Ordering::AcqRel);
+                return false;
             }
-            next.fetch_min(if fits { at } else { at.max(next_period) }, Ordering::AcqRel);
-            false
+            let is_due =
+                retry_at <= now || requests.iter().any(|request| is_requested(request, row));
+            if is_due {
+                *used += row.cost;
+            } else {
+                next.fetch_min(retry_at, Ordering::AcqRel);
+            }
+            is_due
         };
-        release(&self.database, &self.writes, Occasion::Retry, "retry_at NOT NULL", is_selected)
-            .inspect_err(|_| _ = next.fetch_min(next_period, Ordering::AcqRel))
-            .map(drop)
+        let released = release(
+            &self.database,
+            &self.writes,
+            Occasion::Retry,
+            "retry_at NOT NULL",
+            is_selected,
+        );
+        if released.is_err() {
+            next.fetch_min(next_period, Ordering::AcqRel);
+        }
+        released.map(drop)
     }
 
+    /// Releases the events of authors that have become known. Only the refusals of plugins have a `step`.
     pub(super) fn retry_authors<'k>(
         &self,
         authors: impl Iterator<Item = &'k PublicKey>,

@@ -11,12 +11,12 @@ use crate::{
     write::tombstones::{self, Deleted},
 };
 
-/// The relays of earlier events are deleted.
+/// The table keeps the relays of this many events, and forgets the oldest.
 const MAX_EVENTS: u32 = 100_000;
 
 const BY_AUTHOR: &str = "pubkey = ?1";
 const BY_ADDRESS: &str = "pubkey = ?1 AND address = ?2";
-/// The event and its other versions.
+/// The event and its other versions. A row has no author if its event was removed before the table existed.
 const BY_ID: &str = "copy.id = ?2 AND coalesce(pubkey, ?1) = ?1 \
      OR pubkey = ?1 AND address = (SELECT address FROM relay_copies WHERE id = ?2 AND pubkey = ?1)";
 
@@ -52,7 +52,8 @@ impl Store {
         event: Arc<Event>,
     ) -> Result<BTreeSet<String>, StoreError> {
         self.query(move |connection| {
-            let (author, mut urls) = (event.pubkey.0, BTreeSet::new());
+            let author = event.pubkey.0;
+            let mut urls = BTreeSet::new();
             let mut add = |condition: &str, values: &[&dyn ToSql]| -> rusqlite::Result<()> {
                 let mut select = connection.prepare_cached(&format!(
                     "SELECT DISTINCT value FROM relay_copies AS copy, json_each(urls) WHERE {condition}"

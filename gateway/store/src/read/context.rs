@@ -21,7 +21,7 @@ use crate::{
     versions,
 };
 
-/// The events of an author that show in which topics they write.
+/// This many of an author's newest events show in which topics the author writes.
 const MAX_AUTHOR_ROWS: u32 = 200;
 
 /// The rows of the events that a reference names, newest first.
@@ -55,7 +55,9 @@ pub(crate) fn answer_rows(
         let tagged = select.query_map([key], |row| <(i64, u16)>::try_from(row))?;
         for found in tagged.take(MAX_ANSWERS * ANSWER_KINDS.len()) {
             let (row, kind) = found?;
-            rows.extend(ANSWER_KINDS.contains(&kind).then_some(row));
+            if ANSWER_KINDS.contains(&kind) {
+                rows.insert(row);
+            }
         }
     }
     Ok(rows.into_iter().rev().collect())
@@ -68,13 +70,14 @@ impl Store {
         references: BTreeSet<Reference>,
         rows_of: fn(&Connection, &MemoryIndex, &Reference) -> rusqlite::Result<Vec<i64>>,
     ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
-        let (memory, mut found) = (self.memory.clone(), ByReference::default());
+        let memory = self.memory.clone();
+        let mut found = ByReference::default();
         if references.is_empty() {
             return Box::pin(async { Ok(found) });
         }
-        self.query_on(&self.readers.quick, None, move |connection, is_gone| {
+        self.query_on(&self.readers.quick, None, move |connection, is_cancelled| {
             let snapshot = connection.unchecked_transaction()?;
-            for reference in references.iter().take_while(|_| !is_gone()) {
+            for reference in references.iter().take_while(|_| !is_cancelled()) {
                 for row in rows_of(&snapshot, &memory, reference)? {
                     found.0.entry(reference.clone()).or_default().push(describe(&snapshot, row)?);
                 }
@@ -108,9 +111,15 @@ pub(crate) fn topics(
     memory: &MemoryIndex,
     event: &Event,
 ) -> Result<BTreeSet<TopicName>, StoreError> {
-    let (mut rows, mut topics) = (Vec::new(), BTreeSet::new());
-    let author = PROFILE_KINDS.contains(&event.kind).then_some(event.pubkey);
-    let (author, targets) = (author.or(context::reported_author(event)), context::answered(event));
+    let mut rows = Vec::new();
+    let mut topics = BTreeSet::new();
+    // A profile, or a report about a person, belongs where that person writes. An answer belongs with its targets.
+    let author = if PROFILE_KINDS.contains(&event.kind) {
+        Some(event.pubkey)
+    } else {
+        context::reported_author(event)
+    };
+    let targets = context::answered(event);
     if author.is_none() && targets.is_empty() {
         return Ok(topics);
     }

@@ -1,8 +1,11 @@
 //! Finds the successor of an obsolete event: a stored request that deletes it, or a newer version.
+//!
+//! A topic that delivers an obsolete event lacks its successor. The pipeline adds the successor to that topic, so this
+//! module also decides whether the topic's members may have it.
 
 use nostr_gateway_pipeline::{Audience, LocalReason};
 use nostr_gateway_protocol::{Event, TopicName, kinds};
-use rusqlite::{Connection, params};
+use rusqlite::Connection;
 
 use crate::{
     audience, discarded, event_rows,
@@ -11,7 +14,7 @@ use crate::{
     write::tombstones::{self, Deleted},
 };
 
-/// Requests that are examined for an id, for an address, and for an author.
+/// The limit on examined requests, separately for an id, for an address, and for an author.
 const MAX_REQUESTS: i64 = 8;
 
 /// See [`nostr_gateway_pipeline::EventWriter::successor`].
@@ -36,19 +39,24 @@ pub(crate) fn find(
         }
         let placement = audience::placement_of(connection, row)?;
         if placement.topics.contains(topic) {
+            // The members will get this one anyway.
             return Ok(None);
         }
         let may_enter = match placement.audience {
             Audience::Public => true,
+            // Copies from relays stay here, except requests: their authors want them spread.
             Audience::Local(LocalReason::Fetched) if placement.is_from_relay => {
                 kinds::is_request(event.kind)
             }
+            // It is no secret if a neighbor has served it as public.
             Audience::Local(_) => audience::found_in(connection, row)?.is_some(),
             Audience::Private | Audience::Parties | Audience::Isolated => {
                 is_private && reveals_nothing(connection, &event, obsolete, topic)?
             }
         };
-        successor = successor.or(may_enter.then_some(event));
+        if may_enter && successor.is_none() {
+            successor = Some(event);
+        }
     }
     Ok(successor)
 }
@@ -65,11 +73,8 @@ fn candidates(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<i6
         .identifier()
         .map(|name| tag_key(b'a', &format!("{}:{}:{name}", event.kind, event.pubkey)));
     for key in address.into_iter().chain([tag_key(b'e', &event.id.to_string())]) {
-        for row in deletions
-            .query_map(params![key, kinds::DELETION, event.pubkey.0, MAX_REQUESTS], |row| {
-                row.get(0)
-            })?
-        {
+        let values = (key, kinds::DELETION, event.pubkey.0, MAX_REQUESTS);
+        for row in deletions.query_map(values, |row| row.get(0))? {
             rows.push(row?);
         }
     }
@@ -77,10 +82,8 @@ fn candidates(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<i6
         "SELECT row FROM events INDEXED BY events_by_author WHERE created_at >= ?1 AND kind = ?2 \
          AND author = (SELECT author FROM authors WHERE pubkey = ?3) LIMIT ?4",
     )?;
-    let since = event.created_at.cast_signed();
-    for row in to_vanish
-        .query_map(params![since, kinds::VANISH, event.pubkey.0, MAX_REQUESTS], |row| row.get(0))?
-    {
+    let values = (event.created_at.cast_signed(), kinds::VANISH, event.pubkey.0, MAX_REQUESTS);
+    for row in to_vanish.query_map(values, |row| row.get(0))? {
         rows.push(row?);
     }
     Ok(rows)

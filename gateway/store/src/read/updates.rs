@@ -1,11 +1,14 @@
-//! Lists updates for neighbors, finds the events behind them, and finds the copies that their updates concern.
+//! The store's side of [updates](nostr_gateway_pipeline::updates), the short notices that an event is obsolete.
+//!
+//! For sending, [`next`] lists them, and [`source_of`] finds the signed event behind one. For receiving, [`has_copy`]
+//! and [`copies_after`] find the stored events that a neighbor's updates may concern.
 
 use std::ops::RangeInclusive;
 
 use nostr_gateway_pipeline::{
     Seq,
     neighbor_queries::{Listed, MAX_LISTED},
-    updates::{Events, Header, Subject, Update, UpdateFeed, UpdateScope, prefix},
+    updates::{Events, FeedPosition, Header, Subject, Update, UpdateFeed, UpdateScope, prefix},
 };
 use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Params};
@@ -45,19 +48,21 @@ fn select(
     ))?;
     let rows = statement.query_map(values, |found| {
         let (row, id, author, kind, created_at, identifier, audience) = found.try_into()?;
-        let (id, author, created_at) =
-            (prefix(&id), prefix(&author), i64::cast_unsigned(created_at));
+        let header = Header {
+            id: prefix(&id),
+            author: prefix(&author),
+            kind,
+            created_at: i64::cast_unsigned(created_at),
+            identifier,
+        };
         let is_disclosable = is_disclosable(audience::decode(audience, kind));
-        Ok(Found {
-            row,
-            header: Header { id, author, kind, created_at, identifier },
-            is_disclosable,
-        })
+        Ok(Found { row, header, is_disclosable })
     })?;
     rows.take(max).collect()
 }
 
 impl Found {
+    /// What this event makes obsolete. Only a request must be read for that, because its tags name the targets.
     fn updates(&self, connection: &Connection) -> rusqlite::Result<Vec<Update>> {
         Ok(match self.header.identifier {
             Some(_) => Vec::from_iter(self.header.as_version()),
@@ -82,18 +87,20 @@ impl Found {
     }
 }
 
-/// See [`QueryStore::next_updates`](nostr_gateway_pipeline::neighbor_queries::QueryStore::next_updates).
+/// The next page for a neighbor: first the updates of new events, and then those of stored ones.
 pub(super) fn next(
     connection: &Connection,
     feed: &mut UpdateFeed,
     head: Seq,
 ) -> rusqlite::Result<Vec<Update>> {
-    let (after, mut updates) = (feed.cursor.unwrap_or(head), Vec::new());
+    let after = feed.cursor.unwrap_or(head);
+    let mut updates = Vec::new();
     let mut until = head.min(after + MAX_LOG_ENTRIES).max(after);
     let sql = format!(
         "SELECT seq, row FROM {LOG} WHERE identifier NOT NULL OR kind IN (5, 62) ORDER BY seq"
     );
-    let (mut log, span) = (connection.prepare_cached(&sql)?, [after, until].map(u64::cast_signed));
+    let mut log = connection.prepare_cached(&sql)?;
+    let span = [after, until].map(u64::cast_signed);
     for entry in log.query_map(span, |row| <(i64, i64)>::try_from(row))? {
         let (seq, row) = entry?;
         for found in select(connection, "events WHERE row = ?1", [row], 1)? {
@@ -105,7 +112,8 @@ pub(super) fn next(
         }
     }
     feed.cursor = Some(until);
-    feed.has_more = !list_stored(connection, feed, &mut updates)? || until < head;
+    let are_stored_listed = list_stored(connection, feed, &mut updates)?;
+    feed.has_more = !are_stored_listed || until < head;
     Ok(updates)
 }
 
@@ -118,18 +126,22 @@ fn list_stored(
     let from = "events INDEXED BY events_by_kind WHERE (kind, created_at) >= (?1, ?2) \
          AND (kind, created_at, row) > (?1, ?2, ?3) AND kind <= ?4 ORDER BY kind, created_at, row";
     let mut left = MAX_ROWS;
-    while let Some(kinds) = KINDS.iter().find(|kinds| feed.position[0] <= *kinds.end()) {
-        let [kind, at, row] = feed.position.max([*kinds.start(), 0, 0]);
-        for found in select(connection, from, [kind, at, row, *kinds.end()], left)? {
+    while let Some(kinds) = KINDS.iter().find(|kinds| feed.position.kind <= *kinds.end()) {
+        let after = feed.position.max(FeedPosition::before_kind(*kinds.start()));
+        let values = [after.kind, after.created_at, after.row, *kinds.end()];
+        for found in select(connection, from, values, left)? {
             updates.extend(found.updates_in(connection, &feed.scope)?);
-            feed.position =
-                [found.header.kind.into(), found.header.created_at.cast_signed(), found.row];
+            feed.position = FeedPosition {
+                kind: found.header.kind.into(),
+                created_at: found.header.created_at.cast_signed(),
+                row: found.row,
+            };
             left -= 1;
             if left == 0 || updates.len() >= MAX_LISTED {
                 return Ok(false);
             }
         }
-        feed.position = [kinds.end() + 1, 0, 0];
+        feed.position = FeedPosition::before_kind(kinds.end() + 1);
     }
     Ok(true)
 }
@@ -175,7 +187,7 @@ pub(super) fn has_copy(connection: &Connection, update: &Update) -> rusqlite::Re
             Events::All => {
                 let from =
                     "events INDEXED BY events_by_author WHERE author = ?1 AND created_at <= ?2";
-                let until = i64::try_from(update.rank.0).unwrap_or(i64::MAX);
+                let until = i64::try_from(update.rank.created_at).unwrap_or(i64::MAX);
                 select(connection, from, [author, until], MAX_ROWS)?
             }
         };
@@ -194,13 +206,11 @@ pub(super) fn copies_after(
 ) -> rusqlite::Result<(Seq, Vec<Header>)> {
     let until = head.min(after + MAX_LOG_ENTRIES).max(after);
     let all = select(connection, LOG, [after, until].map(u64::cast_signed), usize::MAX)?;
-    Ok((
-        until,
-        all.into_iter().filter(|copy| copy.is_disclosable).map(|copy| copy.header).collect(),
-    ))
+    let copies = all.into_iter().filter(|copy| copy.is_disclosable).map(|copy| copy.header);
+    Ok((until, copies.collect()))
 }
 
-/// The public event in these topics that has the highest update for a subject.
+/// The newest public event in these topics that has an update for a subject.
 pub(super) fn source_of(
     connection: &Connection,
     subject: &Subject,

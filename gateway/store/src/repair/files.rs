@@ -1,4 +1,6 @@
 //! Moves aside the files of private topics that are damaged, or that the new database does not list.
+//!
+//! The gateway would delete a file that the database does not list, and it may be the last copy.
 
 use std::{collections::HashSet, fs, io, path::Path};
 
@@ -7,9 +9,9 @@ use nostr_gateway_protocol::hex;
 use nostr_gateway_sys::files::rename;
 use rusqlite::Connection;
 
-use crate::backup::topic_files;
+use crate::backup::{topic_files, topic_files::ListedFile};
 
-/// Returns the files that have not lost the rows that keep them.
+/// The files that the repaired database still lists. A row that cannot be read is skipped.
 pub(super) fn kept(database: &mut Connection) -> rusqlite::Result<HashSet<FileHash>> {
     let sql = "SELECT hash FROM file_uploads UNION SELECT hash FROM file_topics";
     database
@@ -19,22 +21,30 @@ pub(super) fn kept(database: &mut Connection) -> rusqlite::Result<HashSet<FileHa
         .collect()
 }
 
-/// Returns the numbers of files that stay, and that were moved. Blocks.
+/// Numbers of files.
+#[derive(Default)]
+pub(super) struct CheckedFiles {
+    pub intact: u64,
+    pub moved: u64,
+}
+
+/// Moves all files but the intact ones in `kept` into the folder `before`. Blocks.
 pub(super) fn move_aside(
     data_dir: &Path,
     before: &Path,
     kept: &HashSet<FileHash>,
-) -> io::Result<(u64, u64)> {
-    let (aside, mut sound, mut moved) = (before.join(FOLDER), 0, 0);
-    for (hash, path, _) in topic_files::list(data_dir)? {
-        if kept.contains(&hash) && topic_files::read::<io::Error>(&path, |_| Ok(()))? == Some(hash)
-        {
-            sound += 1;
+) -> io::Result<CheckedFiles> {
+    let aside = before.join(FOLDER);
+    let hash_of = |path: &Path| topic_files::read::<io::Error>(path, |_chunk| Ok(()));
+    let mut checked = CheckedFiles::default();
+    for ListedFile { hash, path, .. } in topic_files::list(data_dir)? {
+        if kept.contains(&hash) && hash_of(&path)? == Some(hash) {
+            checked.intact += 1;
         } else {
             fs::create_dir_all(&aside)?;
             rename(&path, aside.join(hex::encode(&hash)))?;
-            moved += 1;
+            checked.moved += 1;
         }
     }
-    Ok((sound, moved))
+    Ok(checked)
 }

@@ -154,7 +154,8 @@ async fn build(
         stored.map(|stored| stored.saturating_sub(events)).filter(|lost| *lost > 0 || is_log_whole);
     let (kept, aside) = (edit(&path, files::kept).await?, before.clone());
     let checked = tasks::blocking(move || files::move_aside(&data_dir, &aside, &kept)).await?;
-    let (topic_files, moved_files) = checked.map_err(RepairError::Files)?;
+    let files::CheckedFiles { intact: topic_files, moved: moved_files } =
+        checked.map_err(RepairError::Files)?;
     Ok(Repaired {
         events,
         lost_events,

@@ -3,34 +3,52 @@
 use std::{collections::BTreeSet, path::Path};
 
 use nostr_gateway_pipeline::{PendingReview, Placement, SavedPrivateTopic, StoreError};
-use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, kinds};
+use nostr_gateway_protocol::{
+    Event, EventId, PublicKey, TopicName, kinds,
+    kinds::{DELETION, VANISH},
+};
 use rusqlite::{Connection, Row};
 
 use crate::{
-    access::SavedAccess, audience, event_rows, open, removed_private::address_key, review_queue,
+    access::SavedAccess,
+    audience,
+    audience::{ISOLATED, PRIVATE},
+    event_rows, open,
+    removed_private::address_key,
+    review_queue,
 };
 
 const PAGE: usize = 1_000;
 
-/// All its functions block. They fail if the database is damaged, or has an early format.
+/// The previous database. All its functions block, and fail if it is damaged or has an early format.
 pub struct Aside(pub(super) Connection);
+
+/// A request to delete or to vanish.
+pub struct StoredRequest {
+    pub row: i64,
+    pub event: Event,
+    pub placement: Placement,
+    /// No budget counts it.
+    pub is_kept: bool,
+}
 
 impl Aside {
     pub fn open(folder: &Path) -> Result<Self, StoreError> {
         Ok(Self(open::reader(&folder.join("gateway.db"))?))
     }
 
+    /// Reads all rows of a query, except those for which `read` returns `None`.
     pub(crate) fn select<T>(
         &self,
         sql: &str,
         read: impl Fn(&Row<'_>) -> rusqlite::Result<Option<T>>,
     ) -> Result<Vec<T>, StoreError> {
-        Ok(self
-            .0
-            .prepare(sql)?
-            .query_map([], read)?
-            .filter_map(Result::transpose)
-            .collect::<Result<_, _>>()?)
+        let mut statement = self.0.prepare(sql)?;
+        let mut values = Vec::new();
+        for value in statement.query_map([], read)? {
+            values.extend(value?);
+        }
+        Ok(values)
     }
 
     /// See [`crate::Store::access_versions`]. For earlier formats, it is what their migration would write.
@@ -85,53 +103,59 @@ impl Aside {
         })
     }
 
-    /// With the reasons.
+    /// The id of each banned peer, with the reason.
     pub fn banned_peers(&self) -> Result<Vec<(String, String)>, StoreError> {
         self.select("SELECT item, text FROM moderation WHERE list = 'banned_peers'", |row| {
             row.try_into().map(Some)
         })
     }
 
-    /// The next requests to delete or vanish after a row, each with its row and whether no budget counts it.
-    pub fn requests(&self, after: i64) -> Result<Vec<(i64, Event, Placement, bool)>, StoreError> {
+    /// The next page of requests after a row.
+    pub fn requests(&self, after: i64) -> Result<Vec<StoredRequest>, StoreError> {
         let sql = format!(
-            "SELECT row, json, account ISNULL FROM events NOT INDEXED WHERE row > {after} AND kind IN (5, 62) LIMIT {PAGE}"
+            "SELECT row, json, account ISNULL FROM events NOT INDEXED \
+                WHERE row > {after} AND kind IN ({DELETION}, {VANISH}) LIMIT {PAGE}"
         );
-        self.select(&sql, |row| {
-            let Ok(event) = Event::parse(row.get_ref(1)?.as_str()?) else { return Ok(None) };
-            Ok(Some((
-                row.get(0)?,
-                event,
-                audience::placement_of(&self.0, row.get(0)?)?,
-                row.get(2)?,
-            )))
+        self.select(&sql, |found| {
+            let row = found.get(0)?;
+            let Ok(event) = Event::parse(found.get_ref(1)?.as_str()?) else { return Ok(None) };
+            let placement = audience::placement_of(&self.0, row)?;
+            Ok(Some(StoredRequest { row, event, placement, is_kept: found.get(2)? }))
         })
     }
 
-    /// The ids and address keys of private events, with their topics.
+    /// The ids and address keys of private events, with their topics. They keep answers to these events private,
+    /// although the backup may lack the events.
     pub fn private_keys(&self) -> Result<Vec<(EventId, Vec<TopicName>)>, StoreError> {
-        let sql = "SELECT key, topics FROM removed_private UNION ALL SELECT id, topics FROM review_queue WHERE audience IN (1, -2)";
-        let mut keys = self.select(sql, |row| {
-            Ok(Some((
-                EventId(row.get(0)?),
-                serde_json::from_str(row.get_ref(1)?.as_str()?).unwrap_or_default(),
-            )))
+        let sql = format!(
+            "SELECT key, topics FROM removed_private UNION ALL \
+                SELECT id, topics FROM review_queue WHERE audience IN ({PRIVATE}, {ISOLATED})"
+        );
+        let mut keys = self.select(&sql, |row| {
+            let topics = serde_json::from_str(row.get_ref(1)?.as_str()?).unwrap_or_default();
+            Ok(Some((EventId(row.get(0)?), topics)))
         })?;
-        let sql = "SELECT row, id, pubkey, kind, identifier FROM events JOIN authors USING (author) WHERE audience IN (1, -2)";
-        for (row, id, author, kind, name) in
-            self.select(sql, |row| <(_, _, _, _, Option<String>)>::try_from(row).map(Some))?
-        {
-            let placement = audience::placement_of(&self.0, row)?;
-            let address = name
-                .filter(|_| !kinds::is_list_or_profile(kind))
-                .map(|name| address_key(&PublicKey(author), kind, &name));
-            keys.extend(
-                address
-                    .into_iter()
-                    .chain([EventId(id)])
-                    .filter(|_| !placement.is_from_relay)
-                    .map(|key| (key, placement.topics.clone())),
-            );
+        let mut statement = self.0.prepare(&format!(
+            "SELECT row, id, pubkey, kind, identifier FROM events JOIN authors USING (author) \
+                WHERE audience IN ({PRIVATE}, {ISOLATED})"
+        ))?;
+        let mut events = statement.query([])?;
+        while let Some(event) = events.next()? {
+            let placement = audience::placement_of(&self.0, event.get("row")?)?;
+            // What a relay has delivered is no secret.
+            if placement.is_from_relay {
+                continue;
+            }
+            let kind = event.get("kind")?;
+            let identifier: Option<String> = event.get("identifier")?;
+            // The address of a list or profile can be guessed, so naming it reveals nothing.
+            if let Some(identifier) = identifier
+                && !kinds::is_list_or_profile(kind)
+            {
+                let author = PublicKey(event.get("pubkey")?);
+                keys.push((address_key(&author, kind, &identifier), placement.topics.clone()));
+            }
+            keys.push((EventId(event.get("id")?), placement.topics));
         }
         Ok(keys)
     }

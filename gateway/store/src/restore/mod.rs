@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use nostr_gateway_pipeline::{PendingReview, StoreError};
 use nostr_gateway_protocol::{EventId, TopicName};
 
-pub use aside::Aside;
+pub use aside::{Aside, StoredRequest};
 pub use rows::TableRows;
 
 use crate::{Store, event_rows, review_queue};

@@ -94,7 +94,8 @@ impl<'r> Pager<'r> {
                 plan.advance(reply)?;
                 self.client.record_page(plan.longest_page());
                 progress.cut_seconds = plan.take_cut_seconds();
-                progress.reached = plan.reached().filter(|_| self.pending_pieces.is_empty());
+                progress.reached =
+                    if self.pending_pieces.is_empty() { plan.reached() } else { None };
                 if let Answer::Partial(cause) = &reply.answer {
                     progress.problem = Some(cause.clone());
                 }

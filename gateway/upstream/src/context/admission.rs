@@ -20,8 +20,11 @@ use super::{
 };
 use crate::{backfill::BackfillError, intake::IntakeBatch};
 
+/// The number of answers for each target and kind.
+type AnswerCounts = HashMap<(Reference, u16), usize>;
+
 impl RelayContext {
-    /// Whether a deletion request names a stored event of its author.
+    /// Whether a deletion request names a stored event of its author. If the store fails, it counts as doing so.
     pub async fn has_target(&self, request: &Event) -> bool {
         let targets = self.stream.reader.referenced(references::of(request)).await;
         targets.map_or(true, |targets| targets.all().any(|event| event.author == request.pubkey))
@@ -29,23 +32,20 @@ impl RelayContext {
 }
 
 impl Session<'_> {
-    /// Whether an event is where the stream would put it. What members have written in private counts as
-    /// missing, so that requests reveal nothing about it.
+    /// Whether an event is where the stream would put it. What members have written in private counts as missing.
+    /// Otherwise the relay could tell from the lack of a request that this gateway has the event.
     fn has(&self, Referenced { placement, .. }: &Referenced) -> bool {
-        self.relay.source.topics.iter().all(|topic| placement.topics.contains(topic))
-            && (!placement.audience.is_private()
-                || placement.is_from_relay && !self.relay.source.is_public())
+        let source = &self.relay.source;
+        let is_in_topics = source.topics.iter().all(|topic| placement.topics.contains(topic));
+        let is_copy_of_private_stream = placement.is_from_relay && !source.is_public();
+        is_in_topics && (!placement.audience.is_private() || is_copy_of_private_stream)
     }
 
     /// The events among these wants that the stream has.
     pub async fn stored(&self, wants: &[Want]) -> Result<ByReference, StoreError> {
         let events = wants.iter().filter(|want| matches!(want, Want::Event(_)));
-        let mut stored = self
-            .context
-            .stream
-            .reader
-            .referenced(events.map(|want| want.reference().clone()).collect())
-            .await?;
+        let references = events.map(|want| want.reference().clone()).collect();
+        let mut stored = self.context.stream.reader.referenced(references).await?;
         stored.0.values_mut().for_each(|versions| versions.retain(|event| self.has(event)));
         Ok(stored)
     }
@@ -64,7 +64,8 @@ impl Session<'_> {
         mut events: Vec<Event>,
         is_wanted: impl Fn(&Want) -> bool,
     ) -> Result<BTreeSet<PublicKey>, BackfillError> {
-        let (stream, source) = (&self.context.stream, &self.relay.source);
+        let stream = &self.context.stream;
+        let source = &self.relay.source;
         let wants_of = |event: &Event| Vec::from_iter(Want::met_by(event).filter(&is_wanted));
         // `IntakeSource::submit` drops a deletion request whose target is not stored.
         let is_wanted_request = |event: &Event| {
@@ -79,10 +80,10 @@ impl Session<'_> {
         let ids = Vec::from_iter(events.iter().map(|event| Want::Event(Reference::Id(event.id))));
         let stored = self.stored(&ids).await?;
         events.retain(|event| stored.of(&Reference::Id(event.id)).is_empty());
-        let (rules, mut new) = (
-            source.rules_version(),
-            Vec::from_iter(events.iter().map(|event| (event.id, wants_of(event)))),
-        );
+
+        // Kept for asking again, if the present rules refuse these events.
+        let rules = source.rules_version();
+        let mut new = Vec::from_iter(events.iter().map(|event| (event.id, wants_of(event))));
         events.retain(|event| !source.is_refused(&event.id));
         let _guard = if events.is_empty() {
             None
@@ -95,23 +96,14 @@ impl Session<'_> {
             events.iter().flat_map(wants_of).filter(|want| matches!(want, Want::Answers(_)));
         let answers =
             stream.reader.answers(targets.map(|want| want.reference().clone()).collect()).await?;
-        let mut counts: HashMap<(Reference, u16), usize> = HashMap::new();
-        let (mut left, mut batch) = (stream.quota.left().await?, IntakeBatch::of_context(source));
+        let mut counts = AnswerCounts::new();
+        let mut left = stream.quota.left().await?;
+        let mut batch = IntakeBatch::of_context(source);
         for event in events {
-            let mut has_room =
+            let has_room = self.count_answer(&event, wants_of(&event), &answers, &mut counts);
+            let is_exempt =
                 kinds::is_request(event.kind) || source.class_of(&event.pubkey) != Class::Stranger;
-            for want in wants_of(&event) {
-                let Want::Answers(target) = want else {
-                    has_room = true;
-                    continue;
-                };
-                let same =
-                    answers.of(&target).iter().filter(|e| e.kind == event.kind && self.has(e));
-                let count = counts.entry((target, event.kind)).or_insert_with(|| same.count());
-                has_room |= *count < MAX_ANSWERS;
-                *count += 1;
-            }
-            if !has_room {
+            if !has_room && !is_exempt {
                 self.context.status.lock().over_limit += 1;
             } else if left > 0 {
                 left = left.saturating_sub(budget::cost(&event));
@@ -119,6 +111,8 @@ impl Session<'_> {
             }
         }
         batch.drain().await;
+
+        // If the rules have just changed, it is unknown which events the old ones have refused.
         new.retain(|(id, _)| {
             source.refusals.contains(rules, &source.url, id) || source.rules_version() != rules
         });
@@ -135,10 +129,32 @@ impl Session<'_> {
             return Err(BackfillError::OverQuota);
         }
         let stored = self.stored(&ids).await?;
-        Ok(stored
-            .all()
-            .filter(|event| context::has_context(event.kind))
-            .map(|event| event.author)
-            .collect())
+        let posts = stored.all().filter(|event| context::has_context(event.kind));
+        Ok(posts.map(|event| event.author).collect())
+    }
+
+    /// Counts an event for each target that it answers. Returns whether one of them has room for it, or it is wanted by name.
+    fn count_answer(
+        &self,
+        event: &Event,
+        wants: Vec<Want>,
+        stored: &ByReference,
+        counts: &mut AnswerCounts,
+    ) -> bool {
+        let mut has_room = false;
+        for want in wants {
+            let Want::Answers(target) = want else {
+                has_room = true;
+                continue;
+            };
+            let same_kind = stored
+                .of(&target)
+                .iter()
+                .filter(|other| other.kind == event.kind && self.has(other));
+            let count = counts.entry((target, event.kind)).or_insert_with(|| same_kind.count());
+            has_room |= *count < MAX_ANSWERS;
+            *count += 1;
+        }
+        has_room
     }
 }

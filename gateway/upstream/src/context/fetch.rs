@@ -63,7 +63,9 @@ impl Session<'_> {
         // An address may have a newer version.
         wants.retain(|want| match (want, stored.of(want.reference())) {
             (Want::Event(Reference::Id(_)), [event]) => {
-                authors.extend(since.is_none().then_some(event.author));
+                if since.is_none() {
+                    authors.insert(event.author);
+                }
                 false
             }
             _ => true,

@@ -171,7 +171,9 @@ impl Listener<'_, '_> {
         self.session.subscribed.send_replace(u64::MAX);
         // Those that have ended together count once.
         self.open.retain(|open| open.refusal.is_none() && !open.is_replaced);
-        if let Some(cause @ (Cause::Closed(_) | Cause::Notice(_))) = refusal.filter(|_| !is_live) {
+        if let Some(cause @ (Cause::Closed(_) | Cause::Notice(_))) = refusal
+            && !is_live
+        {
             let mut diagnosing = std::pin::pin!(client.diagnose(subscription, cause));
             let diagnosis = loop {
                 // Unread events would block the answers to its probes.
@@ -198,7 +200,8 @@ impl Listener<'_, '_> {
 /// Waits until any subscription has a reply, and returns the events among the replies. Safe to cancel.
 async fn receive(open: &mut [Open]) -> Vec<Event> {
     poll_fn(|context| {
-        let (mut events, mut has_reply) = (Vec::new(), false);
+        let mut events = Vec::new();
+        let mut has_reply = false;
         for open in open.iter_mut() {
             while events.len() < MAX_BATCH
                 && open.refusal.is_none()

@@ -62,7 +62,8 @@ impl Session<'_> {
         large: &mut Vec<Vec<Filter>>,
         is_rebuilt: bool,
     ) -> Vec<Vec<Filter>> {
-        let (max_values, max_subscriptions) = (self.max_values(), self.max_subscriptions());
+        let max_values = self.max_values();
+        let max_subscriptions = self.max_subscriptions();
         let mut watched = self.watched.lock();
         let since = watched.people_since;
         let by_person = |people: &[PublicKey]| {

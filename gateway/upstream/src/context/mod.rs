@@ -89,7 +89,9 @@ pub struct RelayContext {
 #[derive(Default)]
 struct Pending {
     notes: Vec<Note>,
+    /// Notes were dropped because too many were pending.
     has_lost_notes: bool,
+    /// Events that other relays of the stream lack.
     forwarded: Vec<Arc<[Want]>>,
     /// What a session has taken, until the relay has answered all of it. The next session begins with the rest.
     taken_notes: Vec<Note>,
@@ -106,8 +108,10 @@ struct Pending {
 }
 
 impl Pending {
+    /// Takes the notes and the forwarded wants. Copies stay until the relay has answered for them.
     fn take(&mut self) -> (Vec<Note>, Vec<Arc<[Want]>>) {
-        let (notes, forwarded) = (mem::take(&mut self.notes), mem::take(&mut self.forwarded));
+        let notes = mem::take(&mut self.notes);
+        let forwarded = mem::take(&mut self.forwarded);
         let room = MAX_PENDING.saturating_sub(self.taken_notes.len());
         self.taken_notes.extend(notes.iter().take(room).cloned());
         let room = MAX_PENDING.saturating_sub(self.taken_forwarded.len());
@@ -184,7 +188,9 @@ impl RelayContext {
     }
 
     pub fn mark_backfilled(&self, part: QueryPartId) {
-        self.add(|pending| _ = pending.backfilled.insert(part));
+        self.add(|pending| {
+            pending.backfilled.insert(part);
+        });
     }
 
     fn add(&self, change: impl FnOnce(&mut Pending)) {
@@ -200,14 +206,12 @@ impl RelayContext {
     }
 
     pub fn status(&self) -> ContextStatus {
-        let status = self.status.lock().clone();
-        let has_refused_values = self.has_refused_values.load(Ordering::Relaxed);
-        ContextStatus {
-            complete: status.problem.is_none() && !self.pending.lock().has_work,
-            problem: status
-                .problem
-                .or_else(|| has_refused_values.then(|| REFUSED_VALUES.to_owned())),
-            ..status
+        let mut status = self.status.lock().clone();
+        status.complete = status.problem.is_none() && !self.pending.lock().has_work;
+        // This problem does not make it incomplete, because no retry would bring more.
+        if status.problem.is_none() && self.has_refused_values.load(Ordering::Relaxed) {
+            status.problem = Some(REFUSED_VALUES.to_owned());
         }
+        status
     }
 }

@@ -232,7 +232,8 @@ impl<'r> Pass<'r> {
     }
 
     async fn scan(&self, span: Span, limit: u64) -> Result<Vec<(Reference, Note)>, StoreError> {
-        let (since, until) = (Some(span.from), Some(span.until));
+        let since = Some(span.from);
+        let until = Some(span.until);
         // Search results are not ordered by time, so they are one page.
         let limit = Some(if self.part.filter.words().is_some() { MAX_PER_SECOND } else { limit });
         self.select(Filter { since, until, limit, ..self.part.filter.clone() }).await

@@ -78,7 +78,8 @@ impl RelayContext {
     pub(super) fn report_problem(&self, relay: &UpstreamRelay, problem: String) {
         let previous = self.status.lock().problem.replace(problem.clone());
         if previous.as_ref() != Some(&problem) {
-            let (stream, url) = (&*relay.source.stream, &*self.url);
+            let stream = &*relay.source.stream;
+            let url = &*self.url;
             tracing::warn!(stream, url, error = problem, "cannot fetch context; retrying");
         }
     }

@@ -59,8 +59,9 @@ impl Session<'_> {
             let retry_at = self.failure.lock().as_ref().map(|(_, retry_at)| *retry_at);
             if retry_at.is_none() {
                 self.has_succeeded.store(true, Ordering::Relaxed);
+                // Only the quota makes `catch_up` leave a pass unfinished.
                 context.status.lock().problem =
-                    (!passes.is_empty()).then(|| DailyQuota::REACHED.to_owned());
+                    if passes.is_empty() { None } else { Some(DailyQuota::REACHED.to_owned()) };
             }
             let left = retry_at.unwrap_or(ends_at).saturating_duration_since(Instant::now());
             // Timers stand still while a laptop sleeps.
@@ -126,7 +127,8 @@ impl Session<'_> {
         let (notes, forwarded, backfilled) = {
             let mut pending = context.pending.lock();
             let is_due = self.poll_interval().is_some_and(|time| passes.read_at.elapsed() >= time);
-            if is_due || (pending.has_lost_notes || pending.has_gap) && passes.is_empty() {
+            let has_missed = pending.has_lost_notes || pending.has_gap;
+            if is_due || (has_missed && passes.is_empty()) {
                 passes.restart();
                 if mem::take(&mut pending.has_lost_notes) {
                     passes.find_lost_notes();
@@ -174,7 +176,9 @@ impl Session<'_> {
             return Ok(());
         }
         let wants = Vec::from_iter(mem::take(&mut self.context.pending.lock().refused));
-        let result = self.bring_with_profiles(wants.clone(), None, false, Priority::History).await;
+        let are_recent = false;
+        let result =
+            self.bring_with_profiles(wants.clone(), None, are_recent, Priority::History).await;
         if result.is_err() || self.has_failed() {
             self.context.add_refused(wants.into_iter(), rules);
         }
@@ -207,7 +211,7 @@ impl Session<'_> {
         self.watch(notes).await;
         if let Some(since) = since {
             wants.retain(|want| person_of(want).is_none());
-            people.retain(|person| self.is_first_request(!people::wants_of(*person)[0].key()));
+            people.retain(|person| self.is_first_request(*person));
             self.fetch_changes(&Vec::from_iter(people), since, priority).await?;
         }
         self.bring_with_profiles(wants, since, has_recent, priority).await?;
@@ -256,8 +260,11 @@ impl Session<'_> {
         if self.context.stream.is_following() { self.missing(wants).await } else { Ok(wants) }
     }
 
-    /// Records a request that is no want. Returns whether it was not just made.
-    fn is_first_request(&self, key: u64) -> bool {
+    /// Records a request for a person's changes. Returns whether it was not just made.
+    fn is_first_request(&self, person: PublicKey) -> bool {
+        // Inverted, so that it differs from the key of a request for the profile itself.
+        let [profile, _] = people::wants_of(person);
+        let key = !profile.key();
         let mut asked = self.asked.lock();
         let is_first = !asked.contains(&key);
         asked.insert(key);
@@ -268,7 +275,8 @@ impl Session<'_> {
     fn not_asked(&self, wants: impl Iterator<Item = Want>) -> Vec<Want> {
         let is_live =
             self.poll_interval().is_none() && !self.is_filling_gap.load(Ordering::Relaxed);
-        let (mut asked, watched) = (self.asked.lock(), self.watched.lock());
+        let mut asked = self.asked.lock();
+        let watched = self.watched.lock();
         let wants =
             BTreeSet::from_iter(wants.filter(|want| {
                 !(asked.contains(&want.key()) || is_live && watched.contains(want))

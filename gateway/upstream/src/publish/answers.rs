@@ -1,5 +1,8 @@
 //! Selects what a stream with `context` sends beside the events of its filter: the answers to its events, and
 //! the profiles of their authors.
+//!
+//! For example, a stream brings notes with a hashtag into a topic. A member's reply lacks that hashtag, but should reach
+//! the relay. Here, "of a member" means public in the stream's topics, and not delivered by this relay.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -22,7 +25,7 @@ use tokio::time::Instant;
 use super::{PublishSelection, RelayPublisher, RelayPublisherConfig};
 use crate::quota::DailyQuota;
 
-/// The events of an author that show whether the relay needs their profile.
+/// This many of an author's newest events show whether the relay needs their profile.
 const MAX_AUTHOR_EVENTS: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +40,7 @@ pub enum Relation {
 pub struct AnswerSelection<'s> {
     choice: &'s PublishSelection,
     reader: &'s dyn EventReader,
-    /// The answers of members; `None` if the target is not an event of the stream.
+    /// A cache of the members' answers to each target; `None` if the target is not an event of the stream.
     targets: HashMap<Reference, Option<Vec<Referenced>>>,
 }
 
@@ -52,20 +55,30 @@ impl<'s> AnswerSelection<'s> {
         if kinds::is_request(event.kind) {
             return Ok(Relation::Context);
         }
-        if !PROFILE_KINDS.contains(&event.kind) {
-            return self.relation_of_answer(event, seq).await;
+        if PROFILE_KINDS.contains(&event.kind) {
+            self.relation_of_profile(event.pubkey, seq).await
+        } else {
+            self.relation_of_answer(event, seq).await
         }
+    }
+
+    /// A profile is context if the stream sends a post of its author.
+    async fn relation_of_profile(
+        &mut self,
+        author: PublicKey,
+        seq: Seq,
+    ) -> Result<Relation, StoreError> {
         let mut scopes = Vec::from_iter(self.choice.topics.iter().cloned().map(Scope::Topic));
-        scopes.extend(scopes.is_empty().then_some(Scope::All));
+        if scopes.is_empty() {
+            scopes.push(Scope::All);
+        }
         for scope in scopes {
-            let (authors, limit) = (Some(vec![event.pubkey]), Some(MAX_AUTHOR_EVENTS));
-            let viewer = Arc::new(Viewer::from(Role::Relay { gets_local: false }));
-            let scan = self.reader.scan(
-                vec![Filter { authors, limit, ..Filter::default() }],
-                scope,
-                viewer,
-            );
-            let mut posts = scan.collect(|event| event).await?;
+            let filter = Filter {
+                authors: Some(vec![author]),
+                limit: Some(MAX_AUTHOR_EVENTS),
+                ..Filter::default()
+            };
+            let mut posts = self.scan(filter, scope).await?;
             posts.retain(|own| context::has_context(own.kind));
             for own in posts {
                 if self.choice.filter.matches(&own)
@@ -106,9 +119,9 @@ impl<'s> AnswerSelection<'s> {
                 self.targets.insert(target.clone(), answers);
             }
             let Some(answers) = &self.targets[&target] else { continue };
-            if answers.iter().filter(|other| other.kind == event.kind && other.seq < seq).count()
-                < MAX_ANSWERS
-            {
+            let earlier =
+                answers.iter().filter(|other| other.kind == event.kind && other.seq < seq);
+            if earlier.count() < MAX_ANSWERS {
                 return Ok(Relation::Context);
             }
             relation = Relation::OverLimit;
@@ -117,15 +130,16 @@ impl<'s> AnswerSelection<'s> {
     }
 
     async fn answers_to(&self, target: &Reference) -> Result<Option<Vec<Referenced>>, StoreError> {
-        let (Self { choice, reader, .. }, names) = (self, BTreeSet::from([target.clone()]));
+        let Self { choice, reader, .. } = self;
+        let names = BTreeSet::from([target.clone()]);
         let stored = reader.referenced(names.clone()).await?;
         let Some(note) = stored.of(target).iter().find(|note| note.is_public_in(&choice.topics))
         else {
             return Ok(None);
         };
-        if !choice.is_from_relay(&note.origin)
-            && !note.read(*reader).await?.is_some_and(|note| choice.filter.matches(&note))
-        {
+        let is_of_stream = choice.is_from_relay(&note.origin)
+            || note.read(*reader).await?.is_some_and(|note| choice.filter.matches(&note));
+        if !is_of_stream {
             return Ok(None);
         }
         let mut answers = reader.answers(names).await?.0.remove(target).unwrap_or_default();
@@ -135,6 +149,12 @@ impl<'s> AnswerSelection<'s> {
 
     fn is_of_member(&self, event: &Referenced) -> bool {
         event.is_public_in(&self.choice.topics) && !self.choice.is_from_relay(&event.origin)
+    }
+
+    /// Reads what a relay may get. That leaves out what is hidden in this scope.
+    async fn scan(&self, filter: Filter, scope: Scope) -> Result<Vec<Event>, StoreError> {
+        let viewer = Arc::new(Viewer::from(Role::Relay { gets_local: false }));
+        self.reader.scan(vec![filter], scope, viewer).collect(|event| event).await
     }
 
     /// The answers that were stored before the notes in this page. They were unrelated then.
@@ -151,7 +171,8 @@ impl<'s> AnswerSelection<'s> {
             reader.answers(notes.flat_map(|entry| context::names(&entry.event)).collect()).await?;
         let mut early = Vec::new();
         for answer in Vec::from_iter(answers.all().filter(|answer| answer.seq < page[0].seq)) {
-            if (answer.seq > from.started_at || answer.created_at >= from.since)
+            let is_in_history = answer.seq > from.started_at || answer.created_at >= from.since;
+            if is_in_history
                 && let Some(entry) = self.entry_of(answer).await?
                 && !choice.filter.matches(&entry.event)
                 && self.relation_of_answer(&entry.event, entry.seq).await? == Relation::Context
@@ -162,7 +183,7 @@ impl<'s> AnswerSelection<'s> {
         Ok(early)
     }
 
-    /// The profiles of these events' authors that were stored before `seq`.
+    /// The profiles of these authors that were stored before `seq`. Later ones come with the log.
     pub async fn profiles(
         &self,
         authors: BTreeSet<PublicKey>,
@@ -186,36 +207,35 @@ impl<'s> AnswerSelection<'s> {
         }
         let topic =
             self.choice.topics.iter().find(|topic| event.placement.topics.contains(topic)).cloned();
-        // A scan leaves out what is hidden in that topic.
         let filter = Filter { ids: Some(vec![event.id]), limit: Some(1), ..Filter::default() };
-        let (scope, viewer) =
-            (topic.clone().map_or(Scope::All, Scope::Topic), Role::Relay { gets_local: false });
-        let found = self
-            .reader
-            .scan(vec![filter], scope, Arc::new(viewer.into()))
-            .collect(Arc::new)
-            .await?
-            .pop();
-        let (seq, reach, origin) =
-            (event.seq, Reach::first(Audience::Public), event.origin.as_str().into());
-        Ok(found.map(|event| LogEntry { seq, event, topic, reach, origin }))
+        let scope = topic.clone().map_or(Scope::All, Scope::Topic);
+        let Some(found) = self.scan(filter, scope).await?.pop() else { return Ok(None) };
+        Ok(Some(LogEntry {
+            seq: event.seq,
+            event: Arc::new(found),
+            topic,
+            reach: Reach::first(Audience::Public),
+            origin: event.origin.as_str().into(),
+        }))
     }
 }
 
 impl RelayPublisher {
-    /// Queues a page of the log, with its context. Changes nothing before the last wait.
+    /// Queues a page of the log, with its context. It is safe to cancel, because it changes nothing before its last wait.
     pub(super) async fn take_with_context(&mut self, page: &[LogEntry]) -> Result<(), StoreError> {
         let RelayPublisherConfig { choice, reader, seen, context: Some(quota), .. } = &self.start
         else {
             return Ok(());
         };
-        let (mut selection, now) = (AnswerSelection::new(choice, &**reader), unix_now());
+        let mut selection = AnswerSelection::new(choice, &**reader);
+        let now = unix_now();
         let mut entries = selection.early_answers(page, &self.cursor).await?;
         for entry in page {
-            if choice.wants(entry, &self.cursor, now)
-                || choice.may_send(entry, &self.cursor, now)
-                    && selection.relation(&entry.event, entry.seq).await? == Relation::Context
-            {
+            let is_selected = choice.wants(entry, &self.cursor, now);
+            let may_be_context = !is_selected && choice.may_send(entry, &self.cursor, now);
+            let is_context = may_be_context
+                && selection.relation(&entry.event, entry.seq).await? == Relation::Context;
+            if is_selected || is_context {
                 entries.push(entry.clone());
             }
         }
@@ -226,13 +246,17 @@ impl RelayPublisher {
             .await?;
         let mut left = quota.left().await?;
         for entry in profiles.iter().chain(&entries) {
-            // A deletion must reach what was sent.
+            // The quota is only for context. Deletions are exempt, because they must reach what was sent.
             let is_free =
                 choice.filter.matches(&entry.event) || kinds::is_request(entry.event.kind);
             if !is_free && left == 0 {
-                let (url, reason) = (choice.url.clone(), DailyQuota::REACHED.to_owned());
+                let url = choice.url.clone();
+                let reason = DailyQuota::REACHED.to_owned();
                 self.dropped.push(DroppedEvent { url, id: entry.event.id, at: now, reason });
-            } else if self.publish_queue.take(entry, Instant::now()) && !is_free {
+                continue;
+            }
+            let is_queued = self.publish_queue.take(entry, Instant::now());
+            if is_queued && !is_free {
                 left = left.saturating_sub(budget::cost(&entry.event));
                 quota.charge(budget::cost(&entry.event));
             }

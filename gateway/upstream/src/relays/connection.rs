@@ -161,7 +161,8 @@ impl Connection {
     ) -> Result<(Vec<u8>, Duration), NegError> {
         let filters = usize::from(!session.is_open());
         self.wait_for_turn(self.request_ticket(Priority::History, filters)).await?;
-        let (sent_at, stalled) = (Instant::now(), self.stalled());
+        let sent_at = Instant::now();
+        let stalled = self.stalled();
         match session.exchange(message).await {
             Ok(answer) => {
                 self.record_answer(Lane::Requests, sent_at);

@@ -197,7 +197,8 @@ impl Prober<'_> {
     }
 
     async fn bisect_filters(&self) -> Result<Diagnosis, Interruption> {
-        let (mut first, mut refused) = (0, &self.refused.filters[..]);
+        let mut first = 0;
+        let mut refused = &self.refused.filters[..];
         while refused.len() > 1 {
             let (left, right) = refused.split_at(refused.len().div_ceil(2));
             if !self.accepts(left).await? {

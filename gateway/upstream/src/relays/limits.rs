@@ -176,7 +176,8 @@ impl LearnedLimits {
 
     fn without_refused_values(&self, filter: &Filter, lists: &[List]) -> (Filter, usize) {
         let max_value_bytes = self.get(Limit::ValueBytes).unwrap_or(usize::MAX);
-        let (mut allowed, mut left_out) = (filter.clone(), 0);
+        let mut allowed = filter.clone();
+        let mut left_out = 0;
         for list in lists {
             let is_refused = |at: usize| {
                 let refused = self.refused_values.as_ref();

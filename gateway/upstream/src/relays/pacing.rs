@@ -170,7 +170,8 @@ impl Pacing {
 
     /// Records that the relay has refused a message for its rate. Those that were in flight together count once.
     pub fn record_objection(&self, lane: Lane, sent_at: Instant) {
-        let (mut state, now) = (self.0.lock(), Instant::now());
+        let mut state = self.0.lock();
+        let now = Instant::now();
         state.forget_old_objections(now);
         let previous = state.pauses[lane as usize];
         if previous.is_some_and(|pause| sent_at < pause.until) {

@@ -149,7 +149,8 @@ impl RemoteRelay {
         let expires_at = unix_now() + ttl.as_secs();
         self.treatment(identity).lock().limits.set(limit, max, expires_at);
         if !ttl.is_zero() {
-            let (url, limit) = (&*self.url, limit.name());
+            let url = &*self.url;
+            let limit = limit.name();
             tracing::info!(url, limit, max, "the relay has a limit that it does not announce");
         }
         self.unsaved.lock().push(SavedLimit {

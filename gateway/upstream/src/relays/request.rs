@@ -69,7 +69,8 @@ impl<'c> StoredRequest<'c> {
         if let Some(cause) = self.misbehavior() {
             return Ok(Step::Failed(cause));
         }
-        let (started_at, stalled) = (Instant::now(), self.connection.stalled());
+        let started_at = Instant::now();
+        let stalled = self.connection.stalled();
         let Some(reply) = self.connection.in_time(self.subscription.next()).await else {
             let has_begun = self.events > 0 || self.subscription.mismatched() > 0;
             let cause = if has_begun { Cause::NoEose } else { self.subscription.silence() };

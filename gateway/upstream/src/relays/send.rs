@@ -143,7 +143,7 @@ impl Connection {
     pub fn refuses_all(&self) -> Option<String> {
         let treatment = self.treatment().lock();
         let sends = &treatment.refused_sends;
-        sends.reason().filter(|_| sends.is_paused(Instant::now())).map(str::to_owned)
+        if sends.is_paused(Instant::now()) { sends.reason().map(str::to_owned) } else { None }
     }
 
     /// Returns why the event must wait, or counts its attempt.
@@ -176,7 +176,8 @@ impl Connection {
         if let Some(why) = self.link().end_reason() {
             return later(Delay::ConnectionLost, &why, Duration::ZERO);
         }
-        let (in_flight, sent_at) = (InFlight::on(self.link()), Instant::now());
+        let in_flight = InFlight::on(self.link());
+        let sent_at = Instant::now();
         let attempt = self.treatment().lock().refused_sends.record_sent(event.id, self.link().id);
         let answer = match &self.link().client {
             Client::Own(client) => client.publish(event).await,

@@ -111,7 +111,8 @@ impl Connection {
                 self.treatment().lock().trusted_lengths.record_test(filter, &test.lists);
                 continue;
             };
-            let (identity, limit) = (self.link().access.identity(), Limit::of(list));
+            let identity = self.link().access.identity();
+            let limit = Limit::of(list);
             self.relay().learn(&identity, limit, max, LIMIT_TTL);
             self.relay().save_limits().await;
             return Ok(true);

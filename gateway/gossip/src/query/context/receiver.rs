@@ -1,4 +1,7 @@
 //! Tells a neighbor which context is missing, and fetches what it lists.
+//!
+//! The want list names the context of the notes in the event log. It lasts as long as its stream. So a new stream
+//! first reads a part of the log again, which is called the lookback.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -28,21 +31,25 @@ use crate::{
     fetch::wire::{CONTEXT, WireError, encode_opening},
     peer_id,
     query::{
+        Requester,
         requester::{IsAsked, Neighbor, Purpose, failure},
         wire::{Status, encode_wants, read_listing},
     },
 };
 
-/// Log entries that are read again for a new stream: at least, at most, and for all streams in a day.
+/// Limits on the log entries of one lookback.
 const MIN_LOOKBACK: f64 = 1_000.0;
 const MAX_LOOKBACK: f64 = 100_000.0;
+/// Log entries for all lookbacks in a day. Beyond that, each gets the minimum.
 const DAILY_LOOKBACK: f64 = 300_000.0;
-/// The window moves once a day.
+/// A stream names the window of reconciliation, which moves once a day.
 const STREAM_TTL: Duration = Duration::from_secs(86_400);
 /// Time between two checks for further shared topics.
 const SCOPE_INTERVAL: Duration = Duration::from_secs(15);
 const BUDGET_INTERVAL: Duration = Duration::from_secs(5);
-/// Listed events that are kept in mind because they were not stored.
+/// What a listed event, and a page, costs of the neighbor's budget.
+const LISTED_BYTES: usize = 64;
+/// The limit on listed events that were not stored, and wait for the end of their refusal.
 const MAX_REFUSED: usize = 10_000;
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
@@ -56,12 +63,15 @@ pub(in crate::query) async fn run(neighbor: &Neighbor) {
 async fn retry_refused(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
     let mut releases = neighbor.requester.ingest.budgets().retries().released();
     loop {
-        // A lag is a release too, and the sender lives as long as the pipeline.
+        // An error means that releases were missed. The sender lives as long as the pipeline.
         let _ = releases.recv().await;
+        // The releases of this time share one attempt.
         sleep(MIN_BACKOFF).await;
         releases = releases.resubscribe();
         let listed = std::mem::take(&mut *refused.lock());
-        if let Err(error) = fetch(neighbor, listed, &|_| true, refused).await {
+        // Their want list may have ended, so only their ids are checked.
+        let is_asked = |_: &Event| true;
+        if let Err(error) = fetch(neighbor, listed, &is_asked, refused).await {
             neighbor.report(&error);
         }
     }
@@ -90,30 +100,22 @@ async fn fetch(
     result
 }
 
+/// Keeps one want list open, and replaces it when it ends.
 async fn send_lists(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
     let requester = &neighbor.requester;
     let mut log = LogTail::new(&*requester.sync.start.reader);
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     let mut looks_back = true;
     loop {
-        let topics = neighbor.shared_topics();
-        let since = topics.iter().map(|topic| requester.sync.fetches_since(topic)).max();
         if requester.sync.start.connections.serves_updates(&neighbor.peer) {
             if looks_back {
-                let mut used = requester.lookback.lock();
-                let room = DAILY_LOOKBACK - used.drain(DAILY_LOOKBACK / 86_400.0, Instant::now());
-                let entries = log.cursor.min(room.clamp(MIN_LOOKBACK, MAX_LOOKBACK) as u64);
-                used.level += entries as f64;
-                log.cursor -= entries;
+                log.cursor -= take_lookback(requester, log.cursor);
             }
-            let list = WantList {
-                neighbor,
-                refused,
-                topics,
-                since: since.unwrap_or(0),
-                sent: Mutex::default(),
-            };
+            let topics = neighbor.shared_topics();
+            let since = neighbor.reconciled_since(&topics);
+            let list = WantList { neighbor, refused, topics, since, sent: Mutex::default() };
             let result = list.exchange(&mut log).await;
+            // After an orderly end, the neighbor has answered all wants for these topics.
             looks_back = result.is_err() || neighbor.shared_topics() != list.topics;
             match result {
                 Ok(()) => backoff.reset(),
@@ -124,12 +126,23 @@ async fn send_lists(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
     }
 }
 
+/// Returns how many log entries may be read again, and counts them against the daily quota.
+fn take_lookback(requester: &Requester, log_length: u64) -> u64 {
+    let mut quota = requester.lookback.lock();
+    let used = quota.drain(DAILY_LOOKBACK / 86_400.0, Instant::now());
+    let allowed = (DAILY_LOOKBACK - used).clamp(MIN_LOOKBACK, MAX_LOOKBACK);
+    let entries = log_length.min(allowed as u64);
+    quota.level += entries as f64;
+    entries
+}
+
 struct WantList<'n> {
     neighbor: &'n Neighbor,
     refused: &'n Mutex<Vec<Listed>>,
     topics: Vec<TopicName>,
     /// Newer events come by reconciliation.
     since: u64,
+    /// The keys of the wants that were sent.
     sent: Mutex<HashSet<u64>>,
 }
 
@@ -154,13 +167,18 @@ impl WantList<'_> {
                 send.write_all(&encode_wants(wants)).await.map_err(failure)?;
             }
         }
+        // An empty page ends the list.
         send.write_all(&encode_wants(&[])).await.map_err(failure)
     }
 
     /// The context of these entries that their topic lacks, and that is not on the list yet.
     async fn missing(&self, entries: &[LogEntry]) -> Result<Vec<Want>, WireError> {
+        if self.since == 0 {
+            // Reconciliation brings events of any age.
+            return Ok(Vec::new());
+        }
         let mut wants = BTreeSet::new();
-        for LogEntry { event, topic, reach, .. } in entries.iter().filter(|_| self.since > 0) {
+        for LogEntry { event, topic, reach, .. } in entries {
             if let Some(topic) = topic.as_ref().filter(|topic| self.topics.contains(topic))
                 && reach.audience == Audience::Public
             {
@@ -172,12 +190,21 @@ impl WantList<'_> {
         let reader = &self.neighbor.requester.sync.start.reader;
         let stored = reader.referenced(references).await.map_err(failure)?;
         let mut sent = self.sent.lock();
-        wants.retain(|(want, topic)| {
-            let is_stored = matches!(want, Want::Event(reference)
-                if stored.of(reference).iter().any(|e| e.is_public_in(std::slice::from_ref(topic))));
-            !is_stored && sent.len() < MAX_WANTS && sent.insert(want.key())
-        });
-        Ok(wants.into_iter().map(|(want, _)| want).collect())
+        let mut missing = Vec::new();
+        for (want, topic) in wants {
+            let is_stored = match &want {
+                Want::Event(name) => stored
+                    .of(name)
+                    .iter()
+                    .any(|event| event.is_public_in(std::slice::from_ref(topic))),
+                // There can always be more.
+                Want::Answers(_) => false,
+            };
+            if !is_stored && sent.len() < MAX_WANTS && sent.insert(want.key()) {
+                missing.push(want);
+            }
+        }
+        Ok(missing)
     }
 
     fn wants_of(&self, event: &Event) -> Vec<Want> {
@@ -194,16 +221,19 @@ impl WantList<'_> {
         wants
     }
 
+    /// Fetches what the neighbor lists, until it confirms the end of the list.
     async fn fetch(&self, receive: RecvStream) -> Result<(), WireError> {
-        let (neighbor, mut receive) = (self.neighbor, BufReader::new(receive));
-        let (budgets, peer) = (neighbor.requester.ingest.budgets(), peer_id(&neighbor.peer));
+        let neighbor = self.neighbor;
+        let mut receive = BufReader::new(receive);
+        let budgets = neighbor.requester.ingest.budgets();
+        let peer = peer_id(&neighbor.peer);
         let is_asked =
             |event: &Event| Want::met_by(event).any(|want| self.sent.lock().contains(&want.key()));
         while let (Status::More, listed) = read_listing(&mut receive).await? {
-            while !budgets.may_fetch(&neighbor.topic()?, peer, true) {
+            while !neighbor.has_budget()? {
                 sleep(BUDGET_INTERVAL).await;
             }
-            budgets.spend(&neighbor.topic()?, peer, 64 * (listed.len() + 1));
+            budgets.spend(&neighbor.topic()?, peer, LISTED_BYTES * (listed.len() + 1));
             fetch(neighbor, listed, &is_asked, self.refused).await?;
         }
         Ok(())

@@ -1,6 +1,9 @@
 //! Lists the old events that are on a neighbor's want list, within its quotas for queries.
 
-use std::collections::{BTreeSet, HashSet};
+use std::{
+    collections::{BTreeSet, HashSet},
+    convert::Infallible,
+};
 
 use iroh::{
     EndpointId,
@@ -45,60 +48,96 @@ impl Responder {
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
         let since = timeout(STALL_TIMEOUT, receive.read_u64()).await.map_err(failure)??;
-        let (wanted, send) = (Mutex::new(HashSet::new()), tokio::sync::Mutex::new(send));
-        let (mut log, mut receive) = (LogTail::new(reader), BufReader::new(receive));
-        let shared = || {
-            let topics = public_topics(&self.registry, Some(&peer));
-            if topics.is_empty() { Err(failure("not a neighbor")) } else { Ok(topics) }
-        };
-        let list = async |listed: Vec<Listed>| {
-            for page in listed.chunks(MAX_LISTED) {
-                let page = encode_listing(Status::More, page);
-                self.trust.record_bytes(peer, TransferDirection::Out, page.len());
-                send.lock().await.write_all(&page).await.map_err(failure)?;
-            }
-            Ok::<_, WireError>(())
-        };
-        let stored = async {
-            loop {
-                let (wants, mut listed) = (read_wants(&mut receive).await?, Vec::new());
-                if wants.is_empty() {
-                    let end = encode_listing(Status::Complete, &[]);
-                    return send.lock().await.write_all(&end).await.map_err(failure);
-                }
-                wanted.lock().extend(wants.iter().map(Want::key));
-                if wanted.lock().len() > MAX_WANTS {
-                    return Err(WireError::Count);
-                }
-                for wants in wants.chunks(WANTS_PER_READ) {
-                    let topics = shared()?;
-                    sleep(self.delay(peer)).await;
-                    listed.extend(
-                        self.read(peer, || Box::pin(find(reader, wants, &topics, since))).await?,
-                    );
-                }
-                list(listed).await?;
-            }
-        };
-        let new = async {
-            loop {
-                let (mut entries, topics) = (log.read().await, shared()?);
-                entries.retain(|entry| {
-                    entry.event.created_at < since
-                        && entry.reach.audience == Audience::Public
-                        && entry.topic.as_ref().is_some_and(|topic| topics.contains(topic))
-                        && Want::met_by(&entry.event)
-                            .any(|want| wanted.lock().contains(&want.key()))
-                });
-                let ids = entries.iter().map(|entry| Want::Event(Reference::Id(entry.event.id)));
-                let ids = Vec::from_iter(ids);
-                list(find(reader, &ids, &topics, since).await.map_err(failure)?).await?;
-            }
+        let log = LogTail::new(reader);
+        let sender = ContextSender {
+            responder: self,
+            reader,
+            peer,
+            since,
+            wanted: Mutex::default(),
+            send: send.into(),
         };
         tokio::select! {
-            result = stored => result,
-            result = new => result,
+            result = sender.list_stored(receive) => result,
+            Err(error) = sender.list_arriving(log) => Err(error),
         }
+    }
+}
+
+/// Answers one want list.
+struct ContextSender<'a> {
+    responder: &'a Responder,
+    reader: &'a dyn EventReader,
+    peer: EndpointId,
+    /// The peer gets newer events by reconciliation.
+    since: u64,
+    /// The keys of the wants so far.
+    wanted: Mutex<HashSet<u64>>,
+    send: tokio::sync::Mutex<&'a mut SendStream>,
+}
+
+impl ContextSender<'_> {
+    /// Reads pages of wants, and lists the stored events for each. An empty page ends the list.
+    async fn list_stored(&self, receive: &mut RecvStream) -> Result<(), WireError> {
+        let mut receive = BufReader::new(receive);
+        loop {
+            let wants = read_wants(&mut receive).await?;
+            if wants.is_empty() {
+                return self.write(&encode_listing(Status::Complete, &[])).await;
+            }
+            self.wanted.lock().extend(wants.iter().map(Want::key));
+            if self.wanted.lock().len() > MAX_WANTS {
+                return Err(WireError::Count);
+            }
+            let mut listed = Vec::new();
+            for wants in wants.chunks(WANTS_PER_READ) {
+                let topics = self.shared_topics()?;
+                sleep(self.responder.delay(self.peer)).await;
+                let found = self
+                    .responder
+                    .read(self.peer, || Box::pin(find(self.reader, wants, &topics, self.since)));
+                listed.extend(found.await?);
+            }
+            self.list(&listed).await?;
+        }
+    }
+
+    /// Lists the wanted events that are stored after their want has come.
+    async fn list_arriving(&self, mut log: LogTail<'_>) -> Result<Infallible, WireError> {
+        loop {
+            let mut entries = log.read().await;
+            let topics = self.shared_topics()?;
+            entries.retain(|entry| {
+                entry.event.created_at < self.since
+                    && entry.reach.audience == Audience::Public
+                    && entry.topic.as_ref().is_some_and(|topic| topics.contains(topic))
+                    && Want::met_by(&entry.event)
+                        .any(|want| self.wanted.lock().contains(&want.key()))
+            });
+            // An entry has only one topic, and the listing needs all.
+            let ids: Vec<_> =
+                entries.iter().map(|entry| Want::Event(Reference::Id(entry.event.id))).collect();
+            let listed = find(self.reader, &ids, &topics, self.since).await.map_err(failure)?;
+            self.list(&listed).await?;
+        }
+    }
+
+    fn shared_topics(&self) -> Result<Vec<TopicName>, WireError> {
+        let topics = public_topics(&self.responder.registry, Some(&self.peer));
+        if topics.is_empty() { Err(failure("not a neighbor")) } else { Ok(topics) }
+    }
+
+    async fn list(&self, listed: &[Listed]) -> Result<(), WireError> {
+        for page in listed.chunks(MAX_LISTED) {
+            let page = encode_listing(Status::More, page);
+            self.responder.trust.record_bytes(self.peer, TransferDirection::Out, page.len());
+            self.write(&page).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, bytes: &[u8]) -> Result<(), WireError> {
+        self.send.lock().await.write_all(bytes).await.map_err(failure)
     }
 }
 
@@ -109,7 +148,8 @@ async fn find(
     topics: &[TopicName],
     since: u64,
 ) -> Result<Vec<Listed>, StoreError> {
-    let (mut events, mut targets) = (BTreeSet::new(), BTreeSet::new());
+    let mut events = BTreeSet::new();
+    let mut targets = BTreeSet::new();
     for want in wants.iter().cloned() {
         match want {
             Want::Event(reference) => events.insert(reference),
@@ -121,8 +161,12 @@ async fn find(
     for (target, answers) in reader.answers(targets).await?.0 {
         for answer in answers {
             // The index also has mentions, which the neighbor would count as a violation.
-            let event = if is_listed(&answer) { answer.read(reader).await? } else { None };
-            found.extend(event.filter(|e| context::answered(e).contains(&target)).map(|_| answer));
+            if is_listed(&answer)
+                && let Some(event) = answer.read(reader).await?
+                && context::answered(&event).contains(&target)
+            {
+                found.push(answer);
+            }
         }
     }
     let listed =

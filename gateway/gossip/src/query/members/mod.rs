@@ -1,7 +1,8 @@
 //! Asks members of public topics beyond the neighbors for the events of followed authors.
 //!
-//! A session is one short connection. The member names its neighbors, which get sessions in turn (a crawl of
-//! the overlay), and lists the authors that it has not answered yet. Older versions refuse the ALPN.
+//! A [`session`] is one short connection. In it, the member lists the events of the authors that it has not been asked
+//! for yet. It also names its neighbors, which get sessions in turn: a crawl of the overlay. Each topic has a [`table`]
+//! of its members, from which this module picks the next session. Older versions refuse the ALPN.
 
 mod server;
 mod session;
@@ -15,7 +16,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use iroh::{EndpointAddr, EndpointId};
+use iroh::EndpointId;
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::leaky_bucket::LeakyBucket;
 use parking_lot::Mutex;
@@ -25,16 +26,17 @@ pub use server::MemberServer;
 pub use table::FollowCoverage;
 pub use wire::MEMBERS_ALPN;
 
-use super::{follows::MAX_IDS_AT_FIRST, public_topics, requester::Requester};
+use super::{public_topics, requester::Requester};
 use crate::net::stack::StackHandle;
 use session::Session;
 use table::{Member, MemberTable};
 
 const MAX_IN_FLIGHT: usize = 4;
-/// Sessions of all topics: at once, and per second. A long listing counts as several.
+/// The quota of sessions for all topics together: its size, and its refill per second.
 const SESSION_BURST: f64 = 1_000.0;
 const SESSION_RATE: f64 = 1_000.0 / 86_400.0;
-/// The time between two sessions with a member grows to this as the quota is used, so that follows share them.
+/// The time between two sessions with a member grows to this as the quota is used up. Several new follows then share
+/// one session.
 const MAX_SPACING: Duration = Duration::from_secs(40);
 /// For the dial, and again for the first stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -45,6 +47,14 @@ pub struct Members {
     stack: Arc<StackHandle>,
     tables: Mutex<BTreeMap<TopicName, MemberTable>>,
     sessions: Mutex<LeakyBucket>,
+}
+
+/// How far a neighbor is in listing the followed authors. It does that in the rounds of `follows.rs`, not in sessions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RoundState {
+    Pending,
+    Answered { version: u64 },
+    Failed,
 }
 
 impl Members {
@@ -60,12 +70,14 @@ impl Members {
         let has_quota = self.used_quota() < 1.0;
         let mut coverage = self.tables.lock().get(topic)?.coverage(has_quota);
         if !is_current {
+            // The follows have just changed, and the table does not know yet.
             coverage.pending += std::mem::take(&mut coverage.answered);
             coverage.neighbors_unknown = 0;
         }
         Some(coverage)
     }
 
+    /// Has all members of a topic list all authors again, for `topic sync`.
     pub fn ask_now(&self, topic: &TopicName) {
         if let Some(table) = self.tables.lock().get_mut(topic) {
             self.requester.wanted.send_modify(|wanted| {
@@ -75,20 +87,23 @@ impl Members {
         }
     }
 
-    /// Records the state of a neighbor's round, with the version that it has answered completely, or 0.
-    pub(super) fn record_round(&self, peer: EndpointId, answered: u64, has_failed: bool) {
+    /// Records a neighbor's round in all its topics.
+    pub(super) fn record_round(&self, peer: EndpointId, state: RoundState) {
         for topic in public_topics(&self.requester.registry, Some(&peer)) {
             self.update(&topic);
             self.change(&topic, &peer, |member| {
-                (member.answered, member.has_round_failed) =
-                    (member.answered.max(answered), has_failed);
+                member.has_round_failed = state == RoundState::Failed;
+                if let RoundState::Answered { version } = state {
+                    member.answered = member.answered.max(version);
+                }
             });
         }
     }
 
     pub(super) async fn run(&self) {
         let mut changes = self.requester.wanted.subscribe();
-        let (mut sessions, mut in_flight) = (FuturesUnordered::new(), HashSet::new());
+        let mut sessions = FuturesUnordered::new();
+        let mut in_flight = HashSet::new();
         loop {
             let has_authors = !changes.borrow_and_update().authors.is_empty();
             while has_authors && let Some(session) = self.next_session(&in_flight) {
@@ -109,8 +124,8 @@ impl Members {
     }
 
     fn change(&self, topic: &TopicName, peer: &EndpointId, change: impl FnOnce(&mut Member)) {
-        if let Some(member) =
-            self.tables.lock().get_mut(topic).and_then(|t| t.members.get_mut(peer))
+        if let Some(table) = self.tables.lock().get_mut(topic)
+            && let Some(member) = table.members.get_mut(peer)
         {
             change(member);
         }
@@ -119,8 +134,10 @@ impl Members {
     /// Brings the table of a public topic up to date with gossip and the wanted authors.
     fn update(&self, topic: &TopicName) {
         let Some(entry) = self.requester.registry.get(topic) else { return };
-        let (neighbors, seen) = (entry.state.neighbors(), entry.state.take_seen_members());
-        let (version, now) = (self.requester.wanted.borrow().changed, Instant::now());
+        let neighbors = entry.state.neighbors();
+        let seen = entry.state.take_seen_members();
+        let version = self.requester.wanted.borrow().changed;
+        let now = Instant::now();
         let mut tables = self.tables.lock();
         let table = tables.entry(topic.clone()).or_insert_with(|| MemberTable::new(now));
         table.update(&neighbors, version, now);
@@ -129,36 +146,31 @@ impl Members {
                 member.shorten_backoff(now);
             }
         }
-        // Version 0.1.0 and gossip-only neighbors get no rounds.
-        for (id, member) in
-            table.members.iter_mut().filter(|(_, m)| m.is_neighbor && m.failures > 0)
-        {
-            member.has_round_failed |= self.stack.gossip.shared_connection(id).is_none();
+        // Version 0.1.0 and gossip-only neighbors get no rounds, and would stay pending forever.
+        for (id, member) in &mut table.members {
+            if member.is_neighbor
+                && member.failures > 0
+                && self.stack.gossip.shared_connection(id).is_none()
+            {
+                member.has_round_failed = true;
+            }
         }
     }
 
+    /// Picks the due member with the fewest failures, if the limits allow another session.
     fn next_session(&self, in_flight: &HashSet<EndpointId>) -> Option<Session> {
         let topics = public_topics(&self.requester.registry, None);
         topics.iter().for_each(|topic| self.update(topic));
-        let (mut tables, now) = (self.tables.lock(), Instant::now());
+        let mut tables = self.tables.lock();
+        let now = Instant::now();
         tables.retain(|topic, _| topics.contains(topic));
         if in_flight.len() >= MAX_IN_FLIGHT || self.used_quota() >= 1.0 {
             return None;
         }
         let due = tables.values().flat_map(|table| table.due(now));
         let (_, peer) = due.filter(|(_, id)| !in_flight.contains(id)).min()?;
-        let (mut address, mut passes, mut since) = (EndpointAddr::new(peer), BTreeMap::new(), None);
-        for (topic, table) in tables.iter() {
-            let Some(member) = table.members.get(&peer) else { continue };
-            address.addrs.extend(member.address.iter().flat_map(|known| known.addrs.clone()));
-            passes.insert(topic.clone(), table.pass);
-            if !member.is_neighbor {
-                let answered = if member.answered < table.requested { 0 } else { member.answered };
-                since = Some(answered.min(since.unwrap_or(u64::MAX)));
-            }
-        }
         self.sessions.lock().level += 1.0;
         let wanted = self.requester.wanted.borrow().clone();
-        Some(Session { address, passes, wanted, since, quota: MAX_IDS_AT_FIRST, failure_weight: 1 })
+        Some(Session::plan(peer, &tables, wanted))
     }
 }

@@ -22,11 +22,12 @@ use crate::{
 };
 
 const MAX_CONNECTIONS: usize = 16;
+const MAX_PER_PEER: usize = 2;
 /// Includes the wait for the query, while the requester stores the previous events.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct MemberServer {
-    /// Not that of the neighbors, so that these keep their share of the store.
+    /// Neighbors have another responder, so that members cannot use up their share of the store's time.
     responder: Responder,
     stack: Arc<StackHandle>,
     permits: ConnectionLimiter,
@@ -34,14 +35,20 @@ pub struct MemberServer {
 
 impl MemberServer {
     pub fn new(responder: Responder, stack: Arc<StackHandle>) -> Arc<Self> {
-        Arc::new(Self { responder, stack, permits: ConnectionLimiter::new(MAX_CONNECTIONS, 2) })
+        Arc::new(Self {
+            responder,
+            stack,
+            permits: ConnectionLimiter::new(MAX_CONNECTIONS, MAX_PER_PEER),
+        })
     }
 
     pub async fn accept(&self, connection: Connection) {
-        let (peer, trust) = (connection.remote_id(), &self.responder.trust);
-        let Some(_permit) = self.permits.take(peer).filter(|_| !trust.is_banned(&peer)) else {
+        let peer = connection.remote_id();
+        let trust = &self.responder.trust;
+        let permit = self.permits.take(peer);
+        if permit.is_none() || trust.is_banned(&peer) {
             return connection.close(CLOSE_TOO_MANY, b"busy");
-        };
+        }
         if let Ok(Err(error)) = timeout(SESSION_TIMEOUT, self.serve(&connection)).await
             && error.is_violation()
         {
@@ -50,14 +57,16 @@ impl MemberServer {
         connection.close(0_u32.into(), b"done");
     }
 
+    /// Names this gateway's neighbors, and then answers queries for followed authors until the peer disconnects.
     async fn serve(&self, connection: &Connection) -> Result<(), WireError> {
         let shared = timeout(CONNECT_TIMEOUT, self.open(connection)).await.map_err(failure)??;
         if shared.is_empty() {
             // Closing at once would discard the answer.
             return timeout(CONNECT_TIMEOUT, connection.closed()).await.map(drop).map_err(failure);
         }
-        // No peer has our own id, so it names the shared quota.
-        let (account, mut feed) = (self.stack.endpoint().id(), None);
+        // Quotas are kept by endpoint id. No peer has our own, so it stands for all members together.
+        let account = self.stack.endpoint().id();
+        let mut feed = None;
         loop {
             let answer = async {
                 let (mut send, receive) = connection.accept_bi().await.map_err(failure)?;
@@ -87,17 +96,16 @@ impl MemberServer {
         let peer = connection.remote_id();
         let lists: Vec<_> = topics.iter().map(|topic| self.neighbors(topic, peer)).collect();
         wire::write(&mut send, &lists).await?;
-        Ok(topics
-            .into_iter()
-            .zip(lists)
-            .filter_map(|(topic, list)| list.and(Some(topic)))
-            .collect())
+        let joined = topics.into_iter().zip(lists).filter(|(_, neighbors)| neighbors.is_some());
+        Ok(joined.map(|(topic, _)| topic).collect())
     }
 
     /// Lists the neighbors in a public topic, and records the requester as its member.
     fn neighbors(&self, topic: &TopicName, requester: EndpointId) -> Neighbors {
-        let entry = self.responder.registry.get(topic);
-        let state = entry.filter(|entry| entry.state.private_topic().is_none())?.state;
+        let state = self.responder.registry.get(topic)?.state;
+        if state.private_topic().is_some() {
+            return None;
+        }
         state.saw_member(requester);
         let encode = |id: EndpointId| {
             let address = wire::filter(&self.stack, &requester, self.stack.gossip.address_of(id));

@@ -7,7 +7,9 @@ use iroh_gossip::proto::PeerData;
 use nostr_gateway_protocol::TopicName;
 use tokio::time::{Instant, timeout};
 
-use super::{CONNECT_TIMEOUT, MAX_SPACING, MEMBERS_ALPN, Members, SESSION_TIMEOUT, wire};
+use super::{
+    CONNECT_TIMEOUT, MAX_SPACING, MEMBERS_ALPN, Members, SESSION_TIMEOUT, table::MemberTable, wire,
+};
 use crate::{
     fetch::{DialError, wire::WireError},
     query::{
@@ -18,36 +20,72 @@ use crate::{
     swarm::{overlay::ACTIVE_VIEW_CAPACITY, wire::decode_addresses},
 };
 
-/// A refused ALPN counts as so many failures, because only an upgrade changes it.
+/// A refused ALPN counts as this many failures, because only an upgrade changes it.
 const OLD_VERSION_WEIGHT: u32 = 10;
 
 pub(super) struct Session {
     pub address: EndpointAddr,
     /// The member's topics, each with its current pass.
-    pub passes: BTreeMap<TopicName, u64>,
-    pub wanted: Wanted,
+    passes: BTreeMap<TopicName, u64>,
+    wanted: Wanted,
     /// The version after which authors are asked for; `None` for a neighbor in all these topics.
-    pub since: Option<u64>,
-    pub quota: usize,
-    pub failure_weight: u32,
+    since: Option<u64>,
+    /// The ids that the member may still list.
+    quota: usize,
+    /// How many failures it counts as if the session fails.
+    failure_weight: u32,
+}
+
+impl Session {
+    /// One session covers all topics in which the peer is a member.
+    pub fn plan(
+        peer: EndpointId,
+        tables: &BTreeMap<TopicName, MemberTable>,
+        wanted: Wanted,
+    ) -> Self {
+        let mut address = EndpointAddr::new(peer);
+        let mut passes = BTreeMap::new();
+        let mut answered = Vec::new();
+        for (topic, table) in tables {
+            let Some(member) = table.members.get(&peer) else { continue };
+            if let Some(known) = &member.address {
+                address.addrs.extend(known.addrs.clone());
+            }
+            passes.insert(topic.clone(), table.pass);
+            if !member.is_neighbor {
+                let is_asked_again = member.answered < table.requested;
+                answered.push(if is_asked_again { 0 } else { member.answered });
+            }
+        }
+        let since = answered.into_iter().min();
+        Self { address, passes, wanted, since, quota: MAX_IDS_AT_FIRST, failure_weight: 1 }
+    }
 }
 
 impl Members {
+    /// Asks the member, and records the result in the table of each topic. Returns the member's id.
     pub(super) async fn run_session(&self, mut session: Session) -> EndpointId {
         let result = timeout(SESSION_TIMEOUT, self.ask(&mut session)).await;
-        let (peer, now) = (session.address.id, Instant::now());
+        let peer = session.address.id;
+        let now = Instant::now();
         let result = result.unwrap_or_else(|elapsed| Err(failure(elapsed)));
-        let shared =
-            result.inspect_err(|error| self.requester.report(peer, error)).unwrap_or_default();
-        self.sessions.lock().level +=
-            (MAX_IDS_AT_FIRST - session.quota) as f64 / MAX_IDS_PER_ROUND as f64;
+        let shared = result.unwrap_or_else(|error| {
+            self.requester.report(peer, &error);
+            Vec::new()
+        });
+        // A long listing counts as several sessions.
+        let listed_ids = MAX_IDS_AT_FIRST - session.quota;
+        self.sessions.lock().level += listed_ids as f64 / MAX_IDS_PER_ROUND as f64;
         let not_before = Some(now + MAX_SPACING.mul_f64(self.used_quota()));
         for (topic, pass) in &session.passes {
             self.change(topic, &peer, |member| {
                 if !shared.contains(topic) {
                     return member.fail(session.failure_weight, now);
                 }
-                (member.pass, member.failures, member.not_before) = (*pass, 0, not_before);
+                member.pass = *pass;
+                member.failures = 0;
+                member.not_before = not_before;
+                // The answer counts only if it leaves no gap after the previous one.
                 if session.since.is_some_and(|since| since <= member.answered) {
                     member.answered = member.answered.max(session.wanted.version());
                 }
@@ -58,7 +96,8 @@ impl Members {
 
     /// Returns the topics for which the member has answered. The connection closes when it is dropped.
     async fn ask(&self, session: &mut Session) -> Result<Vec<TopicName>, WireError> {
-        let (endpoint, peer) = (self.stack.endpoint(), session.address.id);
+        let endpoint = self.stack.endpoint();
+        let peer = session.address.id;
         if !self.requester.may_ask(&peer) {
             return Err(failure("the disk is nearly full, or the peer is banned"));
         }
@@ -72,11 +111,15 @@ impl Members {
         let topics = Vec::from_iter(session.passes.keys().cloned());
         let shared =
             timeout(CONNECT_TIMEOUT, self.open(&connection, topics)).await.map_err(failure)??;
-        if let Some(since) = session.since.filter(|_| !shared.is_empty()) {
+        if let Some(since) = session.since
+            && !shared.is_empty()
+        {
             let mut member = Neighbor::new(self.requester.clone(), peer, connection);
             member.member_of = Some(shared.clone());
             let Session { wanted, quota, .. } = session;
-            if !follows::round(&member, wanted, since, None, &mut Asked::default(), quota).await? {
+            let is_complete =
+                follows::round(&member, wanted, since, None, &mut Asked::default(), quota).await?;
+            if !is_complete {
                 return Err(failure("the listing is too long"));
             }
         }
@@ -92,7 +135,8 @@ impl Members {
         let (mut send, mut receive) = connection.open_bi().await.map_err(failure)?;
         wire::write(&mut send, &topics).await?;
         let lists: Vec<wire::Neighbors> = wire::read(&mut receive).await?;
-        let (peer, mut shared) = (connection.remote_id(), Vec::new());
+        let peer = connection.remote_id();
+        let mut shared = Vec::new();
         for (topic, list) in topics.into_iter().zip(lists) {
             self.change(&topic, &peer, |member| member.has_left = list.is_none());
             let Some(list) = list else { continue };
@@ -104,16 +148,18 @@ impl Members {
         Ok(shared)
     }
 
-    fn add_named(
-        &self,
-        topic: &TopicName,
-        by: &EndpointId,
-        id: &[u8; 32],
-        addresses: &PeerData,
-    ) -> Option<()> {
-        let id = EndpointId::from_bytes(id).ok().filter(|id| *id != self.stack.endpoint().id())?;
-        let address = wire::filter(&self.stack, by, decode_addresses(id, addresses)?);
-        self.tables.lock().get_mut(topic)?.add(id, Instant::now())?.address = Some(address);
-        Some(())
+    /// Adds a neighbor that the member `by` has named. Ignores malformed entries, and this gateway itself.
+    fn add_named(&self, topic: &TopicName, by: &EndpointId, id: &[u8; 32], addresses: &PeerData) {
+        let Ok(id) = EndpointId::from_bytes(id) else { return };
+        if id == self.stack.endpoint().id() {
+            return;
+        }
+        let Some(address) = decode_addresses(id, addresses) else { return };
+        let address = wire::filter(&self.stack, by, address);
+        if let Some(table) = self.tables.lock().get_mut(topic)
+            && let Some(member) = table.add(id, Instant::now())
+        {
+            member.address = Some(address);
+        }
     }
 }

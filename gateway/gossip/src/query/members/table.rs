@@ -1,4 +1,7 @@
 //! The known members of one public topic: what each has answered, and when it is asked next.
+//!
+//! Two counters say what a member owes. The version counts the changes of the wanted authors (see `wanted.rs`). The pass
+//! counts the crawls, in each of which every member names its neighbors again. Passes get rarer as the table ages.
 
 #[cfg(test)]
 mod tests;
@@ -14,8 +17,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Members that are asked besides the neighbors, and further ones that are only counted.
+/// The limit on members that are asked besides the neighbors.
 const MAX_FURTHER: usize = 24;
+/// Members beyond that are only counted, up to this number.
 const MAX_COUNTED: usize = 256;
 /// Limits of the time between two passes, and of the backoff after a failure.
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,8 +62,11 @@ pub struct Member {
     pub is_neighbor: bool,
     pub has_round_failed: bool,
     pub has_left: bool,
+    /// Failed sessions in a row.
     pub failures: u32,
+    /// The earliest time of its next session.
     pub not_before: Option<Instant>,
+    /// When gossip or another member last showed that it is in the topic.
     named_at: Option<Instant>,
 }
 
@@ -69,6 +76,7 @@ impl Member {
         self.not_before = Some(now + doubled(MIN_INTERVAL, self.failures - 1, MAX_INTERVAL));
     }
 
+    /// Tries a failing member again soon, because it seems to be back, or there is something new to ask.
     pub fn shorten_backoff(&mut self, now: Instant) {
         if self.failures > 0 {
             self.not_before = self.not_before.min(Some(now + MIN_INTERVAL));
@@ -91,13 +99,12 @@ pub struct MemberTable {
 
 impl MemberTable {
     pub fn new(now: Instant) -> Self {
-        let (members, over_limit) = Default::default();
         Self {
-            members,
+            members: HashMap::new(),
             pass: 0,
             requested: 0,
             version: 0,
-            over_limit,
+            over_limit: HashSet::new(),
             created_at: now,
             next_pass_at: now,
         }
@@ -108,13 +115,15 @@ impl MemberTable {
         let version = version.max(self.requested);
         let is_changed = version > self.version;
         if is_changed || now >= self.next_pass_at {
-            (self.pass, self.version) = (self.pass + 1, version.max(self.version));
+            self.pass += 1;
+            self.version = version.max(self.version);
             let interval = (now - self.created_at) * INTERVAL_GROWTH;
             self.next_pass_at = now + interval.clamp(MIN_INTERVAL, MAX_INTERVAL);
             self.over_limit.clear();
         }
         for id in neighbors {
             self.add(*id, now);
+            // A neighbor is in the table even if that is full.
             self.over_limit.remove(id);
             self.members.entry(*id).or_default().is_neighbor = true;
         }
@@ -124,7 +133,9 @@ impl MemberTable {
                 member.shorten_backoff(now);
             }
             if member.is_neighbor && !neighbors.contains(id) {
-                (member.is_neighbor, further) = (false, further + 1);
+                // A former neighbor stays as a further member, if there is room.
+                member.is_neighbor = false;
+                further += 1;
                 return further <= MAX_FURTHER;
             }
             member.failures == 0 || member.named_at.is_some_and(|at| now - at < MEMBER_TTL)
@@ -139,15 +150,16 @@ impl MemberTable {
     pub fn add(&mut self, id: EndpointId, now: Instant) -> Option<&mut Member> {
         let is_new = !self.members.contains_key(&id);
         if is_new && self.further() < MAX_FURTHER {
-            // Members often start together.
+            // Members often start together, so an early pass may find more.
             self.next_pass_at = self.next_pass_at.min(now + MIN_INTERVAL);
         } else if is_new {
-            let failing = self.members.iter().find(|(_, m)| !m.is_neighbor && m.failures > 1);
-            let left_out = failing.map_or(id, |(other, _)| *other);
-            if self.over_limit.len() < MAX_COUNTED {
-                self.over_limit.insert(left_out);
-            }
-            self.members.remove(&left_out)?;
+            let mut further = self.members.iter().filter(|(_, member)| !member.is_neighbor);
+            let Some((&failing, _)) = further.find(|(_, member)| member.failures > 1) else {
+                self.count_over_limit(id);
+                return None;
+            };
+            self.members.remove(&failing);
+            self.count_over_limit(failing);
         }
         self.over_limit.remove(&id);
         let member = self.members.entry(id).or_default();
@@ -155,29 +167,38 @@ impl MemberTable {
         Some(member)
     }
 
+    fn count_over_limit(&mut self, id: EndpointId) {
+        if self.over_limit.len() < MAX_COUNTED {
+            self.over_limit.insert(id);
+        }
+    }
+
     /// Makes all members pending, and ends their backoff.
     pub fn request(&mut self, version: u64) {
         self.requested = version;
         for member in self.members.values_mut() {
-            (member.failures, member.not_before, member.has_round_failed) = (0, None, false);
+            member.failures = 0;
+            member.not_before = None;
+            member.has_round_failed = false;
         }
     }
 
-    /// The members that need a session now, each after its number of failures.
+    /// The number of failures and the id of each member that needs a session now.
     pub fn due(&self, now: Instant) -> impl Iterator<Item = (u32, EndpointId)> {
-        self.members.iter().filter_map(move |(id, member)| {
+        let due = self.members.iter().filter(move |(_, member)| {
             let lacks_answer = !member.is_neighbor && member.answered < self.version;
-            let is_due =
-                (lacks_answer || member.pass < self.pass) && member.not_before <= Some(now);
-            is_due.then_some((member.failures, *id))
-        })
+            let may_be_asked = member.not_before.is_none_or(|at| at <= now);
+            may_be_asked && (lacks_answer || member.pass < self.pass)
+        });
+        due.map(|(id, member)| (member.failures, *id))
     }
 
+    /// Counts the members by their state. `has_quota` says whether further sessions are allowed now.
     pub fn coverage(&self, has_quota: bool) -> FollowCoverage {
         let mut counts = FollowCoverage { over_limit: self.over_limit.len(), ..Default::default() };
         for member in self.members.values().filter(|m| m.is_neighbor || !m.has_left) {
-            let (has_answered, has_named) =
-                (member.answered >= self.version, member.pass == self.pass);
+            let has_answered = member.answered >= self.version;
+            let has_named = member.pass == self.pass;
             let awaits_round = member.is_neighbor && !has_answered;
             let has_failed =
                 if awaits_round { member.has_round_failed } else { member.failures > 0 };

@@ -15,31 +15,35 @@ use parking_lot::Mutex;
 
 use super::MAX_PEERS;
 
-/// Updates of all neighbors that are kept for copies that arrive later. Beyond that, the next pass finds those.
+/// The limit on the kept updates of all neighbors. Beyond it they are forgotten, and the next pass brings them again.
 const MAX_REMEMBERED: usize = 100_000;
 
 /// What neighbors have sent. It outlives their connections.
 #[derive(Default)]
 pub struct Received {
     passes: HashMap<EndpointId, Arc<Mutex<Pass>>>,
-    /// By the hash of their subject, to save memory.
-    pub(super) ranks: HashMap<u64, Rank>,
+    /// The highest rank for each subject. The key is the subject's hash, to save memory.
+    ranks: HashMap<u64, Rank>,
     hasher: RandomState,
 }
 
+/// One day with a neighbor, in which it sends each of its updates once.
 #[derive(Default)]
 pub(super) struct Pass {
     /// Unix seconds, because monotonic time stops during sleep.
     pub started_at: u64,
+    /// What the neighbor has sent so far.
     pub bytes: usize,
     /// Our own event log is checked up to here.
     pub cursor: Seq,
+    /// Updates that concern a stored copy, but whose events were not stored.
     pub unresolved: BTreeSet<Update>,
 }
 
 impl Received {
     pub(super) fn pass(&mut self, peer: EndpointId) -> Arc<Mutex<Pass>> {
         if self.passes.len() >= MAX_PEERS {
+            // Only the task of a present neighbor has a second reference.
             self.passes.retain(|_, pass| Arc::strong_count(pass) > 1);
         }
         self.passes.entry(peer).or_default().clone()
@@ -55,13 +59,22 @@ impl Received {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.ranks.is_empty()
+    }
+
+    /// The kept updates that make one of these copies obsolete.
     pub(super) fn matching(&self, copies: &[Header]) -> Vec<Update> {
-        let all =
-            copies.iter().flat_map(|copy| copy.subjects().map(move |subject| (copy, subject)));
-        let find = |(copy, subject): (&Header, _)| {
-            let rank = *self.ranks.get(&self.hasher.hash_one(&subject))?;
-            (copy.rank() < rank).then_some(Update { subject, rank })
-        };
-        all.filter_map(find).collect()
+        let mut updates = Vec::new();
+        for copy in copies {
+            for subject in copy.subjects() {
+                if let Some(&rank) = self.ranks.get(&self.hasher.hash_one(&subject))
+                    && copy.rank() < rank
+                {
+                    updates.push(Update { subject, rank });
+                }
+            }
+        }
+        updates
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
-use nostr_gateway_pipeline::{neighbor_queries::MAX_LISTED, updates::Update};
+use nostr_gateway_pipeline::{
+    neighbor_queries::{Listed, MAX_LISTED},
+    updates::Update,
+};
 use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::{backoff::Backoff, clock::unix_now};
 use parking_lot::Mutex;
@@ -18,7 +21,6 @@ use super::{
 };
 use crate::{
     fetch::wire::{MAX_IDS, UPDATES, WireError, encode_opening},
-    peer_id,
     query::{
         requester::{Neighbor, Purpose, failure},
         wire::{Query, Status},
@@ -27,8 +29,9 @@ use crate::{
 
 /// A neighbor sends all its updates again after this time.
 const PASS_S: u64 = 86_400;
-/// What it may send in that time, and the least that a page counts.
+/// What a neighbor may send in that time.
 const MAX_BYTES_PER_PASS: usize = 16_000_000;
+/// A page counts at least this much, so that empty ones are limited too.
 const MIN_PAGE_BYTES: usize = 100;
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
@@ -67,13 +70,14 @@ pub(in crate::query) async fn run(neighbor: &Neighbor) {
     }
 }
 
+/// Requests the neighbor's updates, and resolves them page by page.
 async fn receive(neighbor: &Neighbor, pass: &Mutex<Pass>) -> Result<Infallible, WireError> {
     let requester = &neighbor.requester;
-    let shared = neighbor.shared_topics();
-    let since = shared.iter().map(|topic| requester.sync.fetches_since(topic)).max();
+    let since = neighbor.reconciled_since(&neighbor.shared_topics());
+    let resumes = pass.lock().bytes > 0;
     let mut request = encode_opening(UPDATES, &neighbor.topic()?);
-    request.push(u8::from(pass.lock().bytes > 0));
-    request.extend(since.unwrap_or_default().to_be_bytes());
+    request.push(u8::from(resumes));
+    request.extend(since.to_be_bytes());
     let (mut send, receive) = neighbor.connection.open_bi().await.map_err(failure)?;
     send.write_all(&request).await.map_err(failure)?;
     let mut receive = BufReader::new(receive);
@@ -82,6 +86,7 @@ async fn receive(neighbor: &Neighbor, pass: &Mutex<Pass>) -> Result<Infallible, 
         pass.lock().bytes += encode_page(&updates).len().max(MIN_PAGE_BYTES);
         requester.updates.lock().remember(&updates);
         resolve(neighbor, pass, updates).await?;
+        // Acknowledges the page. The neighbor resumes after it if the connection is lost.
         send.write_all(&[0]).await.map_err(failure)?;
     }
     Err(failure("the neighbor has sent too many updates today"))
@@ -97,9 +102,9 @@ async fn check_new_copies(
     loop {
         let cursor = pass.lock().cursor;
         let mut reached = *head.wait_for(|head| *head > cursor).await.map_err(failure)?;
-        if !requester.updates.lock().ranks.is_empty() {
-            let copies;
-            (reached, copies) = requester.store.copies_after(cursor).await.map_err(failure)?;
+        if !requester.updates.lock().is_empty() {
+            let (end, copies) = requester.store.copies_after(cursor).await.map_err(failure)?;
+            reached = end;
             let updates = requester.updates.lock().matching(&copies);
             resolve(neighbor, pass, updates).await?;
         }
@@ -127,29 +132,42 @@ async fn resolve(
     pass: &Mutex<Pass>,
     updates: Vec<Update>,
 ) -> Result<(), WireError> {
-    let (store, budgets) = (&neighbor.requester.store, neighbor.requester.ingest.budgets());
+    let store = &neighbor.requester.store;
     for updates in updates.chunks(MAX_IDS) {
         let mut open = store.with_copies(updates.to_vec()).await.map_err(failure)?;
-        while !open.is_empty() {
-            let subjects = BTreeSet::from_iter(open.iter().map(|update| update.subject.clone()));
-            let query = Query::Check(subjects.iter().cloned().collect());
-            if budgets.may_fetch(&neighbor.topic()?, peer_id(&neighbor.peer), true)
-                && let (status, listed) = neighbor.list(&query).await?
-                && status != Status::Busy
-            {
-                let is_asked = |event: &Event| {
-                    Update::all_of(event).iter().any(|own| subjects.contains(&own.subject))
-                };
-                neighbor.fetch_lacking(&listed, Purpose::Updates, &is_asked).await?;
-                open = store.with_copies(open).await.map_err(failure)?;
-                break;
-            }
-            sleep(BUSY_INTERVAL).await;
+        if !open.is_empty() {
+            fetch_events(neighbor, &open).await?;
+            // An event that was stored has removed its obsolete copy.
+            open = store.with_copies(open).await.map_err(failure)?;
         }
         let unresolved = &mut pass.lock().unresolved;
-        updates.iter().for_each(|update| _ = unresolved.remove(update));
+        for update in updates {
+            unresolved.remove(update);
+        }
         let room = MAX_LISTED.saturating_sub(unresolved.len());
         unresolved.extend(open.into_iter().take(room));
     }
     Ok(())
+}
+
+async fn fetch_events(neighbor: &Neighbor, updates: &[Update]) -> Result<(), WireError> {
+    let subjects = BTreeSet::from_iter(updates.iter().map(|update| update.subject.clone()));
+    let query = Query::Check(subjects.iter().cloned().collect());
+    let listed = list_when_ready(neighbor, &query).await?;
+    let is_asked =
+        |event: &Event| Update::all_of(event).iter().any(|own| subjects.contains(&own.subject));
+    neighbor.fetch_lacking(&listed, Purpose::Updates, &is_asked).await
+}
+
+/// Waits while the neighbor is over its budget, or busy.
+async fn list_when_ready(neighbor: &Neighbor, query: &Query) -> Result<Vec<Listed>, WireError> {
+    loop {
+        if neighbor.has_budget()? {
+            let (status, listed) = neighbor.list(query).await?;
+            if status != Status::Busy {
+                return Ok(listed);
+            }
+        }
+        sleep(BUSY_INTERVAL).await;
+    }
 }

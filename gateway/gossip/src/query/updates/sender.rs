@@ -25,8 +25,29 @@ use crate::{
 /// Time between two checks for joined and left topics.
 const SCOPE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How far each peer has acknowledged, and the guard of its stream: a new one ends the previous one.
-pub type Feeds = HashMap<EndpointId, (UpdateFeed, DropGuard)>;
+/// It outlives the connections, so that a peer can resume.
+pub type Feeds = HashMap<EndpointId, SavedFeed>;
+
+pub struct SavedFeed {
+    acknowledged: UpdateFeed,
+    /// Ends the peer's stream when a new one replaces this entry.
+    _stream: DropGuard,
+}
+
+struct Request {
+    /// The peer continues after the last page that it has acknowledged.
+    resumes: bool,
+    /// See [`UpdateScope::since`].
+    since: u64,
+}
+
+impl Request {
+    async fn read(receive: &mut RecvStream) -> Result<Self, WireError> {
+        let resumes = receive.read_u8().await? != 0;
+        let since = receive.read_u64().await?;
+        Ok(Self { resumes, since })
+    }
+}
 
 impl Responder {
     /// Runs until the peer stops the stream, or is no longer a neighbor.
@@ -36,30 +57,34 @@ impl Responder {
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
-        let request =
-            async { Ok::<_, WireError>((receive.read_u8().await?, receive.read_u64().await?)) };
-        let (resumes, since) = timeout(STALL_TIMEOUT, request).await.map_err(failure)??;
+        let request = timeout(STALL_TIMEOUT, Request::read(receive)).await.map_err(failure)??;
         if public_topics(&self.registry, Some(&peer)).is_empty() {
             return Ok(());
         }
         let replaced = CancellationToken::new();
-        let feed = {
-            let mut feeds = self.update_feeds.lock();
-            let saved = feeds.remove(&peer).filter(|_| resumes != 0);
-            let feed = saved.map(|(feed, _)| feed).unwrap_or_default();
-            if feeds.len() >= MAX_PEERS {
-                feeds.retain(|other, _| !public_topics(&self.registry, Some(other)).is_empty());
-            }
-            feeds.insert(peer, (feed.clone(), replaced.clone().drop_guard()));
-            feed
-        };
+        let feed = self.open_feed(peer, &request, replaced.clone().drop_guard());
         let stopped = send.stopped();
         tokio::select! {
             biased;
             () = replaced.cancelled() => Ok(()),
             _ = stopped => Ok(()),
-            result = self.send_pages(peer, feed, since, send, receive) => result,
+            result = self.send_pages(peer, feed, request.since, send, receive) => result,
         }
+    }
+
+    fn open_feed(&self, peer: EndpointId, request: &Request, stream: DropGuard) -> UpdateFeed {
+        let mut feeds = self.update_feeds.lock();
+        let feed = match feeds.remove(&peer) {
+            Some(saved) if request.resumes => saved.acknowledged,
+            _ => UpdateFeed::default(),
+        };
+        if feeds.len() >= MAX_PEERS {
+            let is_neighbor =
+                |other: &EndpointId| !public_topics(&self.registry, Some(other)).is_empty();
+            feeds.retain(|other, _| is_neighbor(other));
+        }
+        feeds.insert(peer, SavedFeed { acknowledged: feed.clone(), _stream: stream });
+        feed
     }
 
     async fn send_pages(
@@ -84,19 +109,25 @@ impl Responder {
             }
             feed.set_scope(present);
             head.mark_unchanged();
-            let updates;
-            (feed, updates) = self.read(peer, || self.store.next_updates(feed)).await?;
+            let (advanced, updates) = self.read(peer, || self.store.next_updates(feed)).await?;
+            feed = advanced;
             for page in updates.chunks(MAX_LISTED).map(encode_page) {
                 self.trust.record_bytes(peer, TransferDirection::Out, page.len());
                 AsyncWriteExt::write_all(send, &page).await?;
-                receive.read_u8().await?;
+                let _acknowledgment = receive.read_u8().await?;
             }
-            self.update_feeds.lock().entry(peer).and_modify(|saved| saved.0 = feed.clone());
-            if !feed.has_more {
-                sleep(LOG_INTERVAL).await;
-                while timeout(SCOPE_INTERVAL, head.changed()).await.is_err()
-                    && scope() == feed.scope
-                {}
+            if let Some(saved) = self.update_feeds.lock().get_mut(&peer) {
+                saved.acknowledged = feed.clone();
+            }
+            if feed.has_more {
+                continue;
+            }
+            sleep(LOG_INTERVAL).await;
+            loop {
+                let has_new_events = timeout(SCOPE_INTERVAL, head.changed()).await.is_ok();
+                if has_new_events || scope() != feed.scope {
+                    break;
+                }
             }
         }
     }

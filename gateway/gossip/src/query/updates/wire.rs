@@ -1,6 +1,9 @@
 //! Wire format of a page of updates.
 
-use nostr_gateway_pipeline::{neighbor_queries::MAX_LISTED, updates::Update};
+use nostr_gateway_pipeline::{
+    neighbor_queries::MAX_LISTED,
+    updates::{Rank, Update},
+};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::{
@@ -14,7 +17,8 @@ pub fn encode_page(updates: &[Update]) -> Vec<u8> {
     put_count(&mut bytes, updates.len());
     for Update { subject, rank } in updates {
         put_subject(&mut bytes, subject);
-        bytes.extend([rank.0, rank.1].into_iter().flat_map(u64::to_be_bytes));
+        bytes.extend(rank.created_at.to_be_bytes());
+        bytes.extend(rank.inverted_id.to_be_bytes());
     }
     bytes
 }
@@ -23,8 +27,9 @@ pub async fn read_page(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<Upda
     let mut updates = Vec::new();
     for _ in 0..read_count(stream, MAX_LISTED).await? {
         let subject = read_subject(stream).await?;
-        updates
-            .push(Update { subject, rank: (stream.read_u64().await?, stream.read_u64().await?) });
+        let created_at = stream.read_u64().await?;
+        let inverted_id = stream.read_u64().await?;
+        updates.push(Update { subject, rank: Rank { created_at, inverted_id } });
     }
     Ok(updates)
 }
@@ -38,8 +43,10 @@ mod tests {
     #[tokio::test]
     async fn pages_are_read_back_and_malformed_ones_refused() {
         let address = Events::Address { kind: 30_023, identifier: "ä".to_owned() };
-        let updates = [Events::Id(7), address, Events::All]
-            .map(|events| Update { subject: Subject { author: 1, events }, rank: (2, 3) });
+        let updates = [Events::Id(7), address, Events::All].map(|events| Update {
+            subject: Subject { author: 1, events },
+            rank: Rank { created_at: 2, inverted_id: 3 },
+        });
         let bytes = encode_page(&updates);
         assert_eq!(bytes.len(), 2 + 33 + 30 + 25);
         assert_eq!(read_page(&mut &bytes[..]).await.unwrap(), updates);

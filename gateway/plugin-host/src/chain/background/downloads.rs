@@ -1,4 +1,6 @@
-//! Fetches the files of a plugin. When that happens does not depend on the plugin, so it reveals nothing.
+//! Fetches the files of a plugin on a schedule, and saves the last good copy of each.
+//!
+//! The plugin chooses neither the URLs nor the times. So it cannot use downloads to reveal anything about events.
 
 use std::{
     fs,
@@ -23,38 +25,43 @@ use super::{BackgroundWork, Work, on_own_thread};
 use crate::wasm::{bindings::nostr_gateway::plugin::log::Level, capabilities::downloads::path};
 
 const INTERVAL_S: u64 = 3_600;
-/// After a failed request. It doubles up to the interval.
+/// The delay after a failed request. It doubles up to the interval.
 const MIN_BACKOFF: Duration = Duration::from_secs(10);
 
 impl Work {
     pub(super) async fn run_downloads(&self) {
-        let (urls, turn) = (
-            self.plugin.manifest.urls().filter(|_| self.plugin.shared.downloads.is_some()),
-            Mutex::default(),
-        );
-        join_all(Vec::from_iter(
-            (1..).zip(urls).map(|(number, url)| self.follow(number, url, &turn)),
-        ))
-        .await;
+        if self.plugin.shared.downloads.is_none() {
+            return;
+        }
+        // A new copy replaces the plugin's whole set of files, so only one is applied at a time.
+        let applying = Mutex::default();
+        let mut downloads = Vec::new();
+        for (number, url) in (1..).zip(self.plugin.manifest.urls()) {
+            downloads.push(self.keep_current(number, url, &applying));
+        }
+        join_all(downloads).await;
     }
 
-    async fn follow(&self, number: u32, url: &str, turn: &Mutex<()>) {
+    async fn keep_current(&self, number: u32, url: &str, applying: &Mutex<()>) {
         let interval_s = self.plugin.manifest.download_interval_s.unwrap_or(INTERVAL_S);
         let interval = Duration::from_secs(interval_s);
         let mut backoff = Backoff::new(MIN_BACKOFF, interval);
-        // The path may contain a token.
+        // Logs show only the host, because the path may contain a token.
         let shown = parse_url(url)
             .map(|url| format!("file {number} from {}", url.authority()))
             .unwrap_or_default();
         loop {
-            let (body, fetched_at) = (self.plugin.download(url).await, Instant::now());
+            let body = self.plugin.download(url).await;
+            let fetched_at = Instant::now();
             let pause = if body.is_ok() {
                 backoff.reset();
                 interval
             } else {
                 with_jitter(backoff.next_delay())
             };
-            let (work, url, turn) = (self.clone(), url.to_owned(), turn.lock().await);
+            let guard = applying.lock().await;
+            let work = self.clone();
+            let url = url.to_owned();
             let apply = move || work.apply(&url, &body.map_err(|error| error.to_string())?);
             match on_own_thread(apply).await.flatten() {
                 Ok(has_changed) => {
@@ -69,23 +76,25 @@ impl Work {
                     format!("{shown}: {why}; the last good copy stays, if there is one"),
                 ),
             }
-            drop(turn);
+            drop(guard);
             sleep_until(fetched_at + pause).await;
         }
     }
 
-    /// Returns whether the file has changed.
+    /// Gives the plugin a fetched copy, and saves it if the plugin starts with it. Returns whether the file has changed.
     fn apply(&self, url: &str, body: &[u8]) -> Result<bool, String> {
-        let (shared, id) = (&self.gateway.shared, &self.entry.id);
-        if !self
-            .plugin
-            .replace_download(url, body, shared.workers(), &self.entry.spares)
-            .map_err(|error| error.to_string())?
-        {
+        let shared = &self.gateway.shared;
+        let id = &self.entry.id;
+        let replaced =
+            self.plugin.replace_download(url, body, shared.workers(), &self.entry.spares);
+        let has_changed = replaced.map_err(|error| error.to_string())?;
+        if !has_changed {
             return Ok(false);
         }
+        // With the new file, the plugin may accept any event that it has refused.
         shared.request_retry(id, Some(Filter::default()));
-        if let Some(Err(error)) = path(&shared.services, id, url).map(|file| self.save(&file, body))
+        if let Some(file) = path(&shared.services, id, url)
+            && let Err(error) = self.save(&file, body)
         {
             self.log_failure(format!("cannot save a download: {error}"));
         }
@@ -94,19 +103,17 @@ impl Work {
 
     /// Also deletes the copies of URLs that are no longer set.
     fn save(&self, file: &Path, body: &[u8]) -> io::Result<()> {
-        let used = Vec::from_iter(
-            self.plugin
-                .manifest
-                .urls()
-                .filter_map(|url| path(&self.gateway.shared.services, &self.entry.id, url)),
-        );
+        let path_of = |url| path(&self.gateway.shared.services, &self.entry.id, url);
+        let used = Vec::from_iter(self.plugin.manifest.urls().filter_map(path_of));
         let folder = file.with_file_name("");
         fs::create_dir_all(&folder)?;
         for old in fs::read_dir(folder)?.flatten().filter(|old| !used.contains(&old.path())) {
             fs::remove_file(old.path())?;
         }
         files::replace(file, |draft| {
-            fs::File::create(draft).and_then(|mut file| file.write_all(body).map(|()| file))
+            let mut draft = fs::File::create(draft)?;
+            draft.write_all(body)?;
+            Ok(draft)
         })
     }
 }

@@ -28,25 +28,26 @@ impl Work {
     pub(super) async fn run_jobs(&self) {
         let Some(queue) = &self.plugin.shared.jobs else { return };
         let idle = &Idle::default();
-        let timer = async {
-            while let Some(seconds) = self.plugin.manifest.timer_s {
-                tokio::join!(
-                    self.call(None, &[], idle),
-                    tokio::time::sleep(Duration::from_secs(seconds))
-                );
-            }
-        };
-        let jobs = stream::repeat(()).then(|()| queue.next()).boxed().for_each_concurrent(
-            MAX_RUNNING,
-            |job| async move {
-                // The store logs why it fails.
-                let end = self.run_job(queue, &job, idle).await;
-                queue.finish(&job, end.unwrap_or(RunEnd::Undecided));
-            },
-        );
-        tokio::join!(timer, jobs.boxed());
+        let due_jobs = stream::repeat(()).then(|()| queue.next()).boxed();
+        let jobs = due_jobs.for_each_concurrent(MAX_RUNNING, |job| async move {
+            // The store logs why it fails.
+            let end = self.run_job(queue, &job, idle).await;
+            queue.finish(&job, end.unwrap_or(RunEnd::Undecided));
+        });
+        tokio::join!(self.run_timer(idle), jobs.boxed());
     }
 
+    async fn run_timer(&self, idle: &Idle) {
+        let Some(seconds) = self.plugin.manifest.timer_s else { return };
+        loop {
+            // The interval counts from the start of a run.
+            let next_run = tokio::time::sleep(Duration::from_secs(seconds));
+            self.call(None, &[], idle).await;
+            next_run.await;
+        }
+    }
+
+    /// Runs a job for the oldest events that wait for it, and applies its verdicts.
     async fn run_job(
         &self,
         queue: &JobQueue,
@@ -128,6 +129,7 @@ impl Work {
         ingest.end_wait(&**store, event.id, &queue.name, verdict).await
     }
 
+    /// Calls the plugin for a job, or without one for the timer. Verdicts from before a failure still count.
     async fn call(&self, job: Option<String>, waiting: &[PendingReview], idle: &Idle) -> JobCall {
         let what = job
             .as_ref()
@@ -141,7 +143,8 @@ impl Work {
             self.plugin.shared.log.recent.begin_call(event, JOB_TIME);
         }
         let _cancel = call.token.clone().drop_guard();
-        let (plugin, mut instance) = (Arc::clone(&self.plugin), idle.lock().take());
+        let plugin = Arc::clone(&self.plugin);
+        let mut instance = idle.lock().take();
         let running = on_own_thread(move || {
             let result = Instance::reuse(&mut instance, &plugin)
                 .and_then(|instance| instance.run_job(job.as_deref(), &mut call));
@@ -154,13 +157,16 @@ impl Work {
             Ok(_) => self.entry.health.clear_failure(&work),
             Err(why) => self.record_failure(work, format!("{what} failed: {why}")),
         }
-        let (shared, id) = (&self.gateway.shared, &self.entry.id);
+        let shared = &self.gateway.shared;
+        let id = &self.entry.id;
         for filter in std::mem::take(&mut call.retries) {
             shared.request_retry(id, Some(filter.clone()));
             // The store logs why it fails.
             let _ = self.gateway.store.retry_stream_refusals(id.clone(), filter).await;
         }
-        if let Some(state) = self.entry.hiding().filter(|_| !call.selections.is_empty()) {
+        if let Some(state) = self.entry.hiding()
+            && !call.selections.is_empty()
+        {
             state.raise_revision();
             shared.requests.push(id, std::mem::take(&mut call.selections));
         }

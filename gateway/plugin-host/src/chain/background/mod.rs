@@ -1,4 +1,7 @@
 //! Keeps a task for the jobs, timer and downloads of each plugin, and finds the events that wait for them.
+//!
+//! Job queues are in memory, and waiting events are in the store. So after a start or a change of the chain, the
+//! queues are filled again from the store.
 
 mod downloads;
 mod jobs;
@@ -49,7 +52,8 @@ impl PluginChain {
 
 impl Background {
     async fn run(self) {
-        let (mut running, mut pause) = (Vec::new(), FIRST_PAUSE);
+        let mut running = Vec::new();
+        let mut pause = FIRST_PAUSE;
         loop {
             self.update(&mut running);
             if let Err(error) = self.find_waiting().await {
@@ -61,6 +65,7 @@ impl Background {
         }
     }
 
+    /// Starts a task for each new entry of the chain. Dropping the task of a replaced entry stops it.
     fn update(&self, running: &mut Vec<(Arc<ChainEntry>, OwnedTask<()>)>) {
         let chain = self.shared.generation();
         running.retain(|(own, _)| chain.entries.iter().any(|entry| Arc::ptr_eq(own, entry)));
@@ -74,7 +79,7 @@ impl Background {
                     plugin: Arc::clone(plugin),
                 };
                 let task = tasks::spawn_owned("plugin", async move {
-                    tokio::join!(work.run_jobs(), work.run_downloads()).0
+                    tokio::join!(work.run_jobs(), work.run_downloads());
                 });
                 running.push((Arc::clone(entry), task));
             }
@@ -83,38 +88,52 @@ impl Background {
 
     /// Queues the jobs that events wait for, and ends the waits for jobs that will never run.
     async fn find_waiting(&self) -> Result<(), StoreError> {
-        for (name, job) in self.store.awaited_jobs().await? {
+        for (namespace, job) in self.store.awaited_jobs().await? {
+            let id = Namespace::parse(&namespace).plugin;
             let chain = self.shared.generation();
-            let entry = chain
-                .evaluates()
-                .find(|entry| entry.id == Namespace::parse(&name).plugin && !entry.is_dry_run());
-            let queue = entry
-                .and_then(|entry| entry.plugin()?.shared.jobs.as_ref())
-                .filter(|queue| queue.name == name);
-            let verdict = match (entry, queue) {
-                (_, Some(queue)) => {
+            let entry = chain.evaluates().find(|entry| entry.id == id && !entry.is_dry_run());
+            let Some(entry) = entry else {
+                // The plugin is off, so these events pass like new ones.
+                self.end_waits(&namespace, &job, JobVerdict::Release).await?;
+                continue;
+            };
+            match entry.plugin().and_then(|plugin| plugin.shared.jobs.as_ref()) {
+                Some(queue) if queue.name == namespace => {
                     if !queue.contains(&job) {
                         queue.push(job);
                     }
-                    continue;
                 }
-                (None, _) => JobVerdict::Release,
-                // It is broken, and may run again.
-                (Some(entry), _) if entry.manifest().is_none() => continue,
-                (Some(_), _) => JobVerdict::Review,
-            };
-            let mut first = None;
-            while let waiting @ [oldest, ..] = &self.store.waiting_for(&name, &job).await?[..]
-                && first.replace(oldest.event.id) != Some(oldest.event.id)
-            {
-                for held in waiting {
-                    self.ingest
-                        .end_wait(&*self.store, held.event.id, &name, verdict.clone())
-                        .await?;
-                }
+                // The plugin is broken, and may run again.
+                _ if entry.manifest().is_none() => {}
+                // This version has no jobs, or other rights to private events. So the operator decides.
+                _ => self.end_waits(&namespace, &job, JobVerdict::Review).await?,
             }
         }
         Ok(())
+    }
+
+    /// Applies one verdict to all events that wait for a job, page by page.
+    async fn end_waits(
+        &self,
+        namespace: &str,
+        job: &str,
+        verdict: JobVerdict,
+    ) -> Result<(), StoreError> {
+        let mut previous_oldest = None;
+        loop {
+            let page = self.store.waiting_for(namespace, job).await?;
+            let oldest = page.first().map(|held| held.event.id);
+            // An event that could not be stored is still there, and waits for the next search.
+            if oldest.is_none() || oldest == previous_oldest {
+                return Ok(());
+            }
+            previous_oldest = oldest;
+            for held in page {
+                self.ingest
+                    .end_wait(&*self.store, held.event.id, namespace, verdict.clone())
+                    .await?;
+            }
+        }
     }
 }
 
@@ -137,8 +156,8 @@ impl Work {
 async fn on_own_thread<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
-    let ((done, result), runtime) =
-        (tokio::sync::oneshot::channel(), tokio::runtime::Handle::current());
+    let (done, result) = tokio::sync::oneshot::channel();
+    let runtime = tokio::runtime::Handle::current();
     let body = move || {
         let _entered = runtime.enter();
         tasks::lower_priority();

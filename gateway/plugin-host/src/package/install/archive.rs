@@ -13,7 +13,7 @@ use tar::{Archive, Builder, EntryType, Header};
 use super::{InstallError, Package, data::temporary_folder};
 use crate::{package::manifest, sanitize::one_line};
 
-/// Before and after decompression. These limits leave room for the largest component and data folder.
+/// The limit on an archive, before and after decompression. It leaves room for the largest component and data folder.
 pub const MAX_BYTES: usize = 140 * 1024 * 1024;
 const MAX_ENTRIES: usize = 4_000;
 const MAX_DEPTH: usize = 18;
@@ -61,6 +61,7 @@ impl Package {
         let path = env::temp_dir();
         let folder = temporary_folder(&path).map_err(|error| InstallError::Io { path, error })?;
         extract(archive, folder.path()).map_err(invalid)?;
+        // Errors name files as they are in the archive, without the temporary folder.
         let prefix = format!("{}{MAIN_SEPARATOR}", folder.path().display());
         let package = Self::read(folder.path())
             .map_err(|error| invalid(error.to_string().replace(&prefix, "")))?;
@@ -96,11 +97,14 @@ fn is_plain(name: &str) -> bool {
         && !name.contains(|c: char| c.is_control() || c == '\\' || c == ':')
 }
 
+/// Writes the regular files of an archive into an empty folder. Fails for any entry that could lead out of it.
 fn extract(archive: &[u8], folder: &Path) -> io::Result<()> {
-    let (mut tar, mut names) = (Vec::new(), BTreeSet::new());
-    if GzDecoder::new(archive).take(MAX_BYTES as u64 + 1).read_to_end(&mut tar)? > MAX_BYTES {
+    let mut tar = Vec::new();
+    GzDecoder::new(archive).take(MAX_BYTES as u64 + 1).read_to_end(&mut tar)?;
+    if tar.len() > MAX_BYTES {
         return Err(too_large());
     }
+    let mut names = BTreeSet::new();
     for (number, entry) in Archive::new(tar.as_slice()).entries()?.enumerate() {
         let mut entry = entry?;
         if number >= MAX_ENTRIES {

@@ -24,7 +24,7 @@ impl Package {
     pub(super) fn with_data(self, folder: &Path) -> Self {
         let folder = Path::new(".").join(folder);
         let data = folder.join(DATA);
-        // With `--data-dir data`, it has the secrets of the author's gateway.
+        // The plugin's author may run a gateway with `--data-dir data`, whose secrets must not be packed.
         if !data.is_dir() || data.join("gateway.db").exists() {
             return self;
         }
@@ -43,8 +43,12 @@ impl Package {
         }
     }
 
+    /// Fails if the data could not be read. That matters only for copying it, so reading the package does not fail.
     pub(super) fn check_data(&self) -> Result<(), InstallError> {
-        self.data_error.clone().map_or(Ok(()), |why| Err(InstallError::Invalid(why)))
+        match &self.data_error {
+            Some(why) => Err(InstallError::Invalid(why.clone())),
+            None => Ok(()),
+        }
     }
 
     /// Assembles the data as it will be installed in `dir`, so that the component is checked with it.
@@ -62,9 +66,14 @@ impl Package {
 
     /// Writes the package's files and the kept ones into `folder`, for the owner of `dir`.
     pub(super) fn write_files(&self, folder: &Path, dir: &Path) -> io::Result<()> {
-        let kept = self.kept_files.iter().map(|(from, to)| self.keep_file(from, folder.join(to)));
-        for path in self.files.iter().map(|file| file.write(folder)).chain(kept) {
-            let path = path?;
+        let mut written = Vec::new();
+        for file in &self.files {
+            written.push(file.write(folder)?);
+        }
+        for (from, to) in &self.kept_files {
+            written.push(self.keep_file(from, folder.join(to))?);
+        }
+        for path in written {
             if !path.is_symlink() {
                 give_to_owner_of(dir, &path)?;
             }

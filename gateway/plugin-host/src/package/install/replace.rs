@@ -1,6 +1,7 @@
 //! Prepares a package to take the place of an installed version, or to run beside it.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -17,6 +18,24 @@ use crate::{
     },
     program::Packed,
 };
+
+/// What becomes of the installed `[config]`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum InstalledConfig {
+    Keep,
+    Reset,
+}
+
+/// Where a version in shadow mode runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ShadowPlace {
+    Alone,
+    /// Beside a live version, with an id of its own.
+    BesideLive,
+}
+
+/// The permission bit with which a file's owner can run it.
+const EXECUTABLE: u32 = 0o100;
 
 impl Package {
     /// The version that the plugin in this folder has replaced.
@@ -55,120 +74,124 @@ impl Package {
     pub fn inherit(
         &mut self,
         folder: &Path,
-        with_config: bool,
+        config: InstalledConfig,
     ) -> Result<Vec<String>, InstallError> {
-        let text = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
-        let record = Record::read(folder).unwrap_or_else(|| {
-            // Even a key that the scope lacks may be a choice.
-            let mut record = Record { config: None, ..Record::new("", &[]) };
-            for (name, _) in choices::ALL.iter().filter(|(_, path)| path[0] == "applies_to") {
-                record.values.remove(*name);
+        let installed = Manifest::read_text(&folder.join(manifest::FILE_NAME)).unwrap_or_default();
+        let record = Record::read(folder).unwrap_or_else(Record::unknown);
+        let mut kept = Vec::new();
+        // A broken manifest must not prevent its own replacement.
+        if let Ok(document) = installed.parse::<DocumentMut>() {
+            kept = self.inherit_choices(&document, &record)?;
+            if config == InstalledConfig::Keep && self.inherit_config(&installed, &record)? {
+                kept.insert(0, "[config]".to_owned());
             }
-            record
-        });
-        let (mut kept, config) = (Vec::new(), self.manifest.config.clone());
-        let (installed, own) =
-            (Record::new(&text, &[]).values, Record::new(&self.text, &[]).values);
-        let mut new: DocumentMut = self.text.parse().unwrap_or_default();
-        let Ok(old) = text.parse::<DocumentMut>() else {
-            return self.inherit_files(folder, &record);
-        };
-        for (name, path) in
-            choices::ALL.iter().filter(|(name, _)| record.values.get(*name) != installed.get(*name))
-        {
-            self.record.values.remove(*name);
-            if installed.get(*name) != own.get(*name) {
-                let chosen = path.iter().try_fold(old.as_item(), |table, key| table.get(key));
-                let chosen = chosen
-                    .and_then(Item::as_value)
-                    .map(|chosen| value(chosen.clone().decorated(" ", "")));
-                let mut changed = new.clone();
-                *path.iter().fold(changed.as_item_mut(), |table, key| &mut table[key]) =
-                    chosen.unwrap_or_default();
-                // An earlier version may not know the choice, as with a timer that only the later one has.
-                if !self.is_previous || Manifest::parse(&changed.to_string()).is_ok() {
-                    new = changed;
-                    kept.push((*name).to_owned());
-                }
-            }
-        }
-        self.set_text(new.to_string())?;
-        let packaged = record.config.as_ref().zip(self.record.config.as_ref());
-        if with_config
-            && let Some(text) = manifest::with_config_of(&text, &self.text, packaged)
-            && !Manifest::parse(&text).is_ok_and(|manifest| manifest.config == config)
-        {
-            self.set_text(text)?;
-            kept.insert(0, "[config]".to_owned());
         }
         kept.extend(self.inherit_files(folder, &record)?);
         Ok(kept)
     }
 
+    /// Copies the values of [`choices::ALL`] that differ from the installed version's record. Returns their names.
+    fn inherit_choices(
+        &mut self,
+        installed: &DocumentMut,
+        record: &Record,
+    ) -> Result<Vec<String>, InstallError> {
+        let installed_values = Record::new(&installed.to_string(), &[]).values;
+        let own_values = Record::new(&self.text, &[]).values;
+        let mut manifest: DocumentMut = self.text.parse().unwrap_or_default();
+        let mut kept = Vec::new();
+        for &(name, path) in choices::ALL {
+            let chosen = installed_values.get(name);
+            if chosen == record.values.get(name) {
+                continue;
+            }
+            // It stays a choice for the next version, too.
+            self.record.values.remove(name);
+            if chosen == own_values.get(name) {
+                continue;
+            }
+            let mut changed = manifest.clone();
+            copy_value(path, installed, &mut changed);
+            // An earlier version may not know the choice, as with a timer that only the later one has.
+            if !self.is_previous || Manifest::parse(&changed.to_string()).is_ok() {
+                manifest = changed;
+                kept.push(name.to_owned());
+            }
+        }
+        self.set_text(manifest.to_string())?;
+        Ok(kept)
+    }
+
+    /// Takes over the installed settings. Returns whether that makes a difference.
+    fn inherit_config(&mut self, installed: &str, record: &Record) -> Result<bool, InstallError> {
+        let defaults = record.config.as_ref().zip(self.record.config.as_ref());
+        let Some(text) = manifest::with_config_of(installed, &self.text, defaults) else {
+            return Ok(false);
+        };
+        if Manifest::parse(&text).is_ok_and(|merged| merged.config == self.manifest.config) {
+            return Ok(false);
+        }
+        self.set_text(text)?;
+        Ok(true)
+    }
+
     /// Keeps what a program or its operator has written, unless it is code that the package brings. Of a
-    /// component's folder, only the data counts.
+    /// component's folder, only the data counts. Returns the top-level names of what is kept.
     fn inherit_files(
         &mut self,
         folder: &Path,
         record: &Record,
     ) -> Result<Vec<String>, InstallError> {
-        let (files, is_program) = (&mut self.files, self.manifest.is_program());
         let failed = |error| InstallError::Files { path: folder.to_owned(), error };
-        let manifest = Manifest { watch: Vec::new(), ..self.manifest.clone() };
+        let is_program = self.manifest.is_program();
+        let within = Path::new(if is_program { "" } else { DATA });
+        // A watched file restarts the program too, but is data.
+        let unwatched = Manifest { watch: Vec::new(), ..self.manifest.clone() };
         let is_code = |file: &Packed| {
-            is_program
-                && (file.mode & 0o100 != 0 || restarts_program(&manifest, file.path.as_os_str()))
+            file.mode & EXECUTABLE != 0 || restarts_program(&unwatched, file.path.as_os_str())
         };
-        let (mut pending, mut names) = (vec![PathBuf::new()], Vec::new());
-        while let Some(under) = pending.pop() {
-            for entry in fs::read_dir(folder.join(&under)).map_err(failed)? {
-                let entry = entry.map_err(failed)?;
-                let (path, kind) =
-                    (under.join(entry.file_name()), entry.file_type().map_err(failed)?);
-                if !is_program && !path.starts_with(DATA) {
-                    continue;
-                }
-                if kind.is_dir() {
-                    pending.push(path);
-                } else if (kind.is_file() || kind.is_symlink())
-                    && ![manifest::FILE_NAME, choices::RECORD].map(Path::new).contains(&&*path)
-                    && !record.has_file(folder, &path)
-                    && !files.iter().any(|file| file.path == path && is_code(file))
-                {
-                    files.retain(|file| !file.path.starts_with(&path));
-                    names
-                        .extend(path.iter().next().map(|name| name.to_string_lossy().into_owned()));
-                    self.kept_files.push((entry.path(), path));
-                }
+        let mut names = BTreeSet::new();
+        for path in list_files(folder, within).map_err(failed)? {
+            let is_of_gateway =
+                path == Path::new(manifest::FILE_NAME) || path == Path::new(choices::RECORD);
+            let is_new_code =
+                is_program && self.files.iter().any(|file| file.path == path && is_code(file));
+            if is_of_gateway || is_new_code || record.has_file(folder, &path) {
+                continue;
             }
+            self.files.retain(|file| !file.path.starts_with(&path));
+            if let Some(name) = path.iter().next() {
+                names.insert(name.to_string_lossy().into_owned());
+            }
+            self.kept_files.push((folder.join(&path), path));
         }
         if !is_program {
             self.stage_data(folder.parent().unwrap_or(folder)).map_err(failed)?;
         }
-        names.sort();
-        names.dedup();
-        Ok(names)
+        Ok(Vec::from_iter(names))
     }
 
     /// Links a file, so that nothing is lost that the old process still writes. A shadow gets a copy.
     pub(super) fn keep_file(&self, from: &Path, to: PathBuf) -> io::Result<PathBuf> {
-        to.parent().map_or(Ok(()), fs::create_dir_all)?;
-        if self.manifest.shadow_of.is_some() && !from.is_symlink()
-            || fs::hard_link(from, &to).is_err()
-        {
+        if let Some(parent) = to.parent() {
+            fs::create_dir_all(parent)?;
+        }
+        let needs_copy = self.manifest.shadow_of.is_some() && !from.is_symlink();
+        // Some file systems have no hard links.
+        if needs_copy || fs::hard_link(from, &to).is_err() {
             fs::copy(from, &to)?;
         }
         Ok(to)
     }
 
-    /// Takes all effect from its verdicts. To run beside an installed version, it gets an id of its own.
+    /// Puts it into shadow mode, in which its verdicts are only logged.
     ///
     /// # Errors
     /// When it is no event filter.
-    pub fn make_shadow(&mut self, is_beside: bool) -> Result<(), InstallError> {
+    pub fn make_shadow(&mut self, place: ShadowPlace) -> Result<(), InstallError> {
         let mut new: DocumentMut = self.text.parse().unwrap_or_default();
         new["dry_run"] = value(true);
-        if is_beside {
+        if place == ShadowPlace::BesideLive {
             new["id"] = value(shadow_id(&self.manifest.id));
             new["shadow_of"] = value(&self.manifest.id);
         }
@@ -185,4 +208,36 @@ impl Package {
         self.text = text;
         Ok(())
     }
+}
+
+/// Copies the value at this path of keys, without its comment. Removes it if `from` has none.
+fn copy_value(path: &[&str], from: &DocumentMut, to: &mut DocumentMut) {
+    let source = path.iter().try_fold(from.as_item(), |table, key| table.get(key));
+    let target = path.iter().fold(to.as_item_mut(), |table, key| &mut table[key]);
+    *target = match source.and_then(Item::as_value) {
+        Some(chosen) => value(chosen.clone().decorated(" ", "")),
+        None => Item::None,
+    };
+}
+
+/// Lists the files and links in a folder whose relative paths begin with `within`. Follows no link.
+fn list_files(folder: &Path, within: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    let mut pending = vec![PathBuf::new()];
+    while let Some(parent) = pending.pop() {
+        for entry in fs::read_dir(folder.join(&parent))? {
+            let entry = entry?;
+            let path = parent.join(entry.file_name());
+            if !path.starts_with(within) {
+                continue;
+            }
+            let kind = entry.file_type()?;
+            if kind.is_dir() {
+                pending.push(path);
+            } else if kind.is_file() || kind.is_symlink() {
+                files.push(path);
+            }
+        }
+    }
+    Ok(files)
 }

@@ -92,7 +92,7 @@ impl Package {
 /// The paths at which two tables of settings differ. A list counts as a whole.
 fn differences(one: &Value, other: &Value) -> Vec<Vec<String>> {
     let (Value::Object(own), Value::Object(others)) = (one, other) else {
-        return Vec::from_iter((one != other).then(Vec::new));
+        return if one == other { Vec::new() } else { vec![Vec::new()] };
     };
     let mut paths = Vec::new();
     for key in BTreeSet::from_iter(own.keys().chain(others.keys())) {

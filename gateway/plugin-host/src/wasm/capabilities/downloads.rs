@@ -25,26 +25,36 @@ impl Capability {
     };
 }
 
-/// In the data directory, with a folder for each plugin. Backups include it.
+/// The folder of the copies in the data directory, with a subfolder for each plugin. Backups include it.
 pub const DOWNLOADS_DIR: &str = "plugins/.downloads";
 
 /// By URL; `None` until there is a good copy.
 pub type Files = BTreeMap<String, Option<Arc<[u8]>>>;
 
+/// Where a plugin's copy of a URL is saved; `None` without a data directory.
 pub fn path(services: &HostServices, id: &str, url: &str) -> Option<PathBuf> {
-    Some(services.downloads_dir.as_ref()?.join(id).join(hex::encode(&Sha256::digest(url))))
+    let name = hex::encode(&Sha256::digest(url));
+    Some(services.downloads_dir.as_ref()?.join(id).join(name))
 }
 
+/// Loads the saved copies of a plugin's URLs.
 pub(super) fn saved(manifest: &Manifest, services: &HostServices) -> Files {
-    // A shadow version starts with the copies of the live one, so that their verdicts can be compared.
-    let ids = [Some(&manifest.id), manifest.shadow_of.as_ref()].into_iter().flatten();
-    let read =
-        |url| ids.clone().find_map(|id| fs::read(path(services, id, url)?).ok()).map(Arc::from);
-    manifest.urls().map(|url| (url.to_owned(), read(url))).collect()
+    let mut files = Files::new();
+    for url in manifest.urls() {
+        let read = |id: &str| fs::read(path(services, id, url)?).ok();
+        // A shadow version starts with the copies of the live one, so that their verdicts can be compared.
+        let copy = read(&manifest.id).or_else(|| read(manifest.shadow_of.as_ref()?));
+        files.insert(url.to_owned(), copy.map(Arc::from));
+    }
+    files
 }
 
 impl downloads::Host for Host {
     fn get(&mut self, url: String) -> Result<Vec<u8>, Error> {
-        Ok(self.files.get(&url).ok_or(Error::Unavailable)?.as_ref().ok_or(Error::Pending)?.to_vec())
+        match self.files.get(&url) {
+            Some(Some(copy)) => Ok(copy.to_vec()),
+            Some(None) => Err(Error::Pending),
+            None => Err(Error::Unavailable),
+        }
     }
 }

@@ -25,22 +25,24 @@ impl Capability {
 
 const MAX_BYTES: usize = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The mean time between requests to a domain. Strangers can choose it, unless a grant names it.
+/// The mean time between requests to a domain. It is long, because strangers can choose the domain with their events.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a host that a grant names.
 const NAMED_INTERVAL: Duration = Duration::from_millis(50);
-/// The requests of this time can be sent at once.
+/// A burst may have as many requests as the rate allows in this time.
 const BURST: Duration = Duration::from_secs(20);
 
 /// Normalizes the `HOST` or `HOST:PORT` of a grant; `None` if it is neither.
 pub(super) fn normal_host(text: &str) -> Option<String> {
-    let url = parse_url(&format!("http://{text}"))
-        .ok()
-        .filter(|_| !text.contains(['/', '\\', '?', '#', '*', ',', '"']))?;
-    Some(if text.ends_with(":80") {
-        format!("{}:80", url.host()?)
-    } else {
-        url.authority().to_owned()
-    })
+    if text.contains(['/', '\\', '?', '#', '*', ',', '"']) {
+        return None;
+    }
+    let url = parse_url(&format!("http://{text}")).ok()?;
+    // The parser drops the default port, and a grant without a port would also cover 443.
+    if text.ends_with(":80") {
+        return Some(format!("{}:80", url.host()?));
+    }
+    Some(url.authority().to_owned())
 }
 
 /// Returns the addresses that a URL may lead to, and the interval for its domain.
@@ -49,10 +51,11 @@ fn permit(granted: &[Capability], url: &Url) -> Result<(Addresses, Duration), Ht
     if !is_named && !granted.contains(&Capability::HTTP) {
         return Err(HttpError::Denied(format!("http:{} is not granted", url.authority())));
     }
-    // The owner of a domain could point it at this network.
+    // A granted IP address or local name may be private. A domain needs a further grant for that, because its owner
+    // could point it at this network.
     let is_domain = url.domain().is_some_and(|name| name.contains('.'));
     let may_be_private =
-        is_named && !is_domain || is_granted_for(&Capability::PRIVATE_ADDRESS, granted, url);
+        (is_named && !is_domain) || is_granted_for(&Capability::PRIVATE_ADDRESS, granted, url);
     let addresses = if may_be_private { Addresses::Any } else { Addresses::Public };
     Ok((addresses, if is_named { NAMED_INTERVAL } else { INTERVAL }))
 }
@@ -117,7 +120,7 @@ pub struct DomainRates(Mutex<HashMap<String, Duration>>);
 impl DomainRates {
     fn take(&self, domain: String, interval: Duration, now: Duration) -> Result<(), HttpError> {
         let mut used = self.0.lock();
-        // The clock may also have been set back.
+        // Drops the times that have passed, and those that lie far ahead because the clock was set back.
         used.retain(|_, until| (now..now + 2 * BURST).contains(until));
         let until = *used.get(&domain).unwrap_or(&now) + interval;
         if until > now + BURST {
@@ -133,8 +136,8 @@ impl http::Host for Host {
         if self.job.as_ref().is_none_or(|job| job.token.is_cancelled()) {
             return Ok(Err(Error::Denied("HTTP works only in a job or the timer".to_owned())));
         }
-        let (Request { method, url, headers, body, follow_redirects }, shared) =
-            (request, Arc::clone(&self.shared));
+        let Request { method, url, headers, body, follow_redirects } = request;
+        let shared = Arc::clone(&self.shared);
         let host = parse_url(&url).map(|url| url.authority().to_owned()).unwrap_or_default();
         let sending = async {
             let get = HttpRequest::get(parse_url(&url)?, MAX_BYTES, TIMEOUT);
@@ -142,10 +145,8 @@ impl http::Host for Host {
                 HttpRequest { method, headers, body, follows_redirects: follow_redirects, ..get };
             let permit = |url: &Url| {
                 let (addresses, interval) = permit(&shared.granted, url)?;
-                shared
-                    .http_rates
-                    .take(domain(url), interval, clock::since_epoch())
-                    .map(|()| addresses)
+                shared.http_rates.take(domain(url), interval, clock::since_epoch())?;
+                Ok(addresses)
             };
             request.send(&*shared.http, permit).await
         };
@@ -162,7 +163,9 @@ impl http::Host for Host {
             }
             Err(HttpError::Denied(why)) => Err(Error::Denied(why)),
             Err(HttpError::RateLimited(why)) => {
-                self.job.iter_mut().for_each(|job| job.is_rate_limited = true);
+                if let Some(job) = &mut self.job {
+                    job.is_rate_limited = true;
+                }
                 Err(Error::RateLimited(why))
             }
             Err(HttpError::Failed(why)) => Err(Error::Failed(why)),

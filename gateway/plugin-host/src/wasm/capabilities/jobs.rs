@@ -32,7 +32,7 @@ impl Capability {
     };
 }
 
-/// Of jobs, and of requests to retry.
+/// How many jobs one call may queue, and how many retries it may request.
 pub(super) const MAX_PER_CALL: usize = 16;
 const MAX_JOB_BYTES: usize = 512;
 
@@ -43,8 +43,9 @@ pub struct JobCall {
     /// Ends its requests and sleeps.
     pub token: CancellationToken,
     pub verdicts: BTreeMap<EventId, JobVerdict>,
-    /// The refused and the stored events to evaluate again.
+    /// The refused events to fetch again.
     pub retries: Vec<Filter>,
+    /// The stored events to evaluate again.
     pub selections: Vec<Selection>,
     /// The gateway's own rate limit has kept a request back.
     pub is_rate_limited: bool,
@@ -52,8 +53,8 @@ pub struct JobCall {
 
 impl Host {
     fn reserve_job(&mut self, job: String) -> Result<AwaitedJob, Error> {
-        let (queue, left) =
-            self.shared.jobs.as_ref().zip(self.jobs_left.as_mut()).ok_or(Error::Unavailable)?;
+        let queue = self.shared.jobs.as_ref().ok_or(Error::Unavailable)?;
+        let left = self.jobs_left.as_mut().ok_or(Error::Unavailable)?;
         if job.len() > MAX_JOB_BYTES {
             return Err(Error::Invalid);
         }
@@ -63,20 +64,28 @@ impl Host {
 
     fn decide(&mut self, id: &str, verdict: JobVerdict) -> Result<(), Error> {
         let call = self.job.as_mut().ok_or(Error::Unavailable)?;
-        let id = EventId::parse(id).filter(|id| call.waiting.iter().any(|event| event.id == *id));
-        call.verdicts.insert(id.ok_or(Error::Invalid)?, verdict);
+        let id = EventId::parse(id).ok_or(Error::Invalid)?;
+        if call.waiting.iter().all(|event| event.id != id) {
+            return Err(Error::Invalid);
+        }
+        call.verdicts.insert(id, verdict);
         Ok(())
     }
 }
 
 impl jobs::Host for Host {
     fn queue(&mut self, job: String) -> Result<(), Error> {
+        // Dropping the reservation queues the job.
         self.reserve_job(job).map(drop)
     }
 
     fn wait_for(&mut self, job: String) -> Verdict {
         match self.reserve_job(job) {
-            Ok(job) => Verdict::Hold(self.awaited.insert(job).to_string()),
+            Ok(job) => {
+                let reason = job.to_string();
+                self.awaited = Some(job);
+                Verdict::Hold(reason)
+            }
             Err(Error::Invalid) => Verdict::Reject(format!(
                 "error: a plugin's job is longer than {MAX_JOB_BYTES} bytes"
             )),
@@ -101,7 +110,8 @@ impl jobs::Host for Host {
         if retries.len() >= MAX_PER_CALL {
             return Err(Error::Limit);
         }
-        retries.push(convert::filter(filter).ok_or(Error::Invalid)?.0);
+        let (filter, _topic) = convert::filter(filter).ok_or(Error::Invalid)?;
+        retries.push(filter);
         Ok(())
     }
 }

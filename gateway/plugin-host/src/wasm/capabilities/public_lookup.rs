@@ -1,4 +1,7 @@
 //! Answers a plugin's store queries from the public events alone.
+//!
+//! A plugin with HTTP gets this lookup, because it could send anything that it learns to a server. The store's own
+//! counts include private events, so every answer here is computed from [`Lookup::find_events`].
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -8,9 +11,13 @@ use std::{
 use nostr_gateway_pipeline::{
     Audience, AuthorStats, Lookup, LookupBudget, LookupError, Placement, Role, StoreError,
 };
-use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey, TopicName};
+use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey, TopicName, kinds::FOLLOW_LIST};
 
+/// The plugin reads what another relay could get.
 const READER: Role = Role::Relay { gets_local: false };
+const PROFILE: u16 = 0;
+/// Counting reads each event, so fewer fit into the budget than with the store's own count.
+const MAX_COUNTED: u32 = 100;
 
 pub struct PublicLookup(pub Arc<dyn Lookup>);
 
@@ -26,9 +33,13 @@ impl PublicLookup {
     }
 }
 
+/// An empty list is no condition.
 fn filter(authors: &[PublicKey], kinds: &[u16]) -> Filter {
     fn list<T: Ord + Copy>(values: &[T]) -> Option<Vec<T>> {
-        (!values.is_empty()).then(|| BTreeSet::from_iter(values).into_iter().copied().collect())
+        if values.is_empty() {
+            return None;
+        }
+        Some(BTreeSet::from_iter(values).into_iter().copied().collect())
     }
     Filter { authors: list(authors), kinds: list(kinds), ..Filter::default() }
 }
@@ -50,7 +61,7 @@ impl Lookup for PublicLookup {
         Ok(found)
     }
 
-    /// That time may be the one of a private event.
+    /// Always fails, because the author's first event may be a private one.
     fn first_seen(&self, _: &PublicKey, _: &mut LookupBudget) -> Result<Option<u64>, LookupError> {
         Err(StoreError::Closed.into())
     }
@@ -66,11 +77,10 @@ impl Lookup for PublicLookup {
         cost: &mut LookupBudget,
     ) -> Result<AuthorStats, LookupError> {
         let mut count = |kinds, max| self.count_matching(&[*author], kinds, 0, max, cost);
-        // Each event is read, so fewer fit into the budget.
         Ok(AuthorStats {
-            profile: count(&[0], 1)? > 0,
-            follows: count(&[3], 1)? > 0,
-            events: count(&[], max.min(100))?,
+            profile: count(&[PROFILE], 1)? > 0,
+            follows: count(&[FOLLOW_LIST], 1)? > 0,
+            events: count(&[], max.min(MAX_COUNTED))?,
         })
     }
 
@@ -92,8 +102,8 @@ impl Lookup for PublicLookup {
         max: usize,
         cost: &mut LookupBudget,
     ) -> Result<Vec<PublicKey>, LookupError> {
-        let (list, mut seen) =
-            (self.find_events(&filter(&[*author], &[3]), None, READER, 1, cost)?, HashSet::new());
+        let list = self.find_events(&filter(&[*author], &[FOLLOW_LIST]), None, READER, 1, cost)?;
+        let mut seen = HashSet::new();
         let keys =
             list.iter().flat_map(|(list, _)| list.tag_values("p")).filter_map(PublicKey::parse);
         Ok(keys.filter(|key| seen.insert(*key)).take(max).collect())

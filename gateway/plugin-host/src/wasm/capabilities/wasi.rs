@@ -36,30 +36,30 @@ const LAST_ERROR_BYTES: usize = 450;
 
 pub fn link(linker: &mut Linker<Host>) -> Result<()> {
     p2::add_to_linker_sync(linker)?;
+    // The library's `poll` would let a plugin sleep past its deadline.
     poll::add_to_linker::<_, HasSelf<Host>>(linker.allow_shadowing(true), |host| host)
 }
 
 pub struct Wasi {
     context: WasiCtx,
     table: ResourceTable,
-    outputs: [Output; 2],
+    stdout: Output,
+    stderr: Output,
 }
 
 impl Wasi {
     fn new(shared: &Shared) -> Self {
-        let outputs = [Level::Info, Level::Warn].map(|level| Output {
-            log: Arc::clone(&shared.log),
-            level,
-            text: Arc::default(),
-        });
+        let output = |level| Output { log: Arc::clone(&shared.log), level, text: Arc::default() };
+        let stdout = output(Level::Info);
+        let stderr = output(Level::Warn);
         let mut context = WasiCtx::builder();
         context
-            .stdout(outputs[0].clone())
-            .stderr(outputs[1].clone())
+            .stdout(stdout.clone())
+            .stderr(stderr.clone())
             .wall_clock(GatewayClock)
             .max_random_size(MAX_RANDOM_BYTES);
         context.allow_tcp(false).allow_udp(false).allow_ip_name_lookup(false);
-        // So reading counts as time of the call.
+        // Files are read on the calling thread, so that the time counts for the call.
         context.allow_blocking_current_thread(true).initial_cwd("/");
         if let Some(folder) = &shared.data_folder
             && let Err(error) = context.preopened_dir(folder, "/data", FsPerms::ReadOnly)
@@ -68,17 +68,13 @@ impl Wasi {
         }
         let mut table = ResourceTable::new();
         table.set_max_capacity(MAX_RESOURCES);
-        Self { context: context.build(), table, outputs }
+        Self { context: context.build(), table, stdout, stderr }
     }
 
     /// Logs unfinished lines. Returns the end of what the call has written to standard error.
     pub fn end_call(&self) -> Vec<u8> {
-        let [_, errors] = self.outputs.each_ref().map(|output| {
-            let Text { line, last } = std::mem::take(&mut *output.text.lock());
-            output.log_line(&line);
-            last
-        });
-        errors
+        self.stdout.end_call();
+        self.stderr.end_call()
     }
 }
 
@@ -92,8 +88,13 @@ impl WasiView for Host {
 impl Host {
     /// Completes when the call's time is over, or its job is cancelled.
     pub fn interruption(&self) -> impl Future<Output = ()> + use<> {
-        let (left, token) = (self.deadline.left(), self.job.as_ref().map(|job| job.token.clone()));
-        async move { tokio::time::timeout(left, token.unwrap_or_default().cancelled()).map(drop).await }
+        let left = self.deadline.left();
+        let token = self.job.as_ref().map(|job| job.token.clone());
+        async move {
+            // Outside a job, this token is never cancelled.
+            let token = token.unwrap_or_default();
+            let _ = tokio::time::timeout(left, token.cancelled()).await;
+        }
     }
 }
 
@@ -156,6 +157,7 @@ struct Output {
 struct Text {
     /// Not logged yet.
     line: Vec<u8>,
+    /// The last bytes of this call, logged or not.
     last: Vec<u8>,
 }
 
@@ -164,6 +166,13 @@ impl Output {
         if !line.trim_ascii().is_empty() {
             self.log.write(self.level, &String::from_utf8_lossy(line.trim_ascii_end()));
         }
+    }
+
+    /// Logs the unfinished line, and returns the last bytes of the call.
+    fn end_call(&self) -> Vec<u8> {
+        let Text { line, last } = std::mem::take(&mut *self.text.lock());
+        self.log_line(&line);
+        last
     }
 }
 

@@ -1,4 +1,8 @@
-//! Remembers exclusions, because a chain that lacks one may win: that of a restored admin, or of a second one.
+//! Remembers which members were excluded, even if a later roster lists them again.
+//!
+//! Rosters form a chain, and the newest chain wins. An admin that was restored from a backup, or a second admin, can
+//! sign a winning chain that lacks an exclusion. That exclusion is then lost, and its member is disputed. Nothing is
+//! sent until an admin excludes the member again, or lifts the exclusion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +16,8 @@ use crate::private::{
     roster::{Header, RosterHash},
 };
 
-/// A `since` up to this is no time: it counts how often an admin has lifted the member's exclusion.
+/// A roster has a field `since` for each member. A value up to this is not a time, but counts how often an admin has
+/// lifted the member's exclusion. So earlier releases can still read such a roster.
 const MAX_LIFTS: u64 = 65_535;
 
 /// The roster that has excluded a member.
@@ -21,15 +26,22 @@ pub struct Exclusion {
     pub epoch: u64,
     pub issued_at: u64,
     roster: RosterHash,
+    /// The member's lifts before this exclusion. A roster with more has lifted it.
     lifts: u64,
 }
 
 impl Exclusion {
+    fn new(roster: RosterHash, header: &Header, lifts: u64) -> Self {
+        Self { epoch: header.place.epoch, issued_at: header.issued_at, roster, lifts }
+    }
+
+    /// Whether the chain has the excluding roster.
     pub(super) fn is_on(&self, chain: &Chain) -> bool {
         chain.follows(self.epoch, self.roster)
     }
 }
 
+/// The number of lifts in a member's `since`.
 pub(super) fn lifts(since: u64) -> u64 {
     if since <= MAX_LIFTS { since } else { 0 }
 }
@@ -101,43 +113,56 @@ impl Epochs {
     }
 
     fn compare_chains(&mut self, old: &Chain, new: &Chain) {
-        let (before, after) = (&old.head().body().members, &new.head().body().members);
-        let of = |(roster, header): (RosterHash, Header), lifts| Exclusion {
-            epoch: header.place.epoch,
-            issued_at: header.issued_at,
-            roster,
-            lifts,
-        };
-        if let Some(link) = new.exclusions_since(old).next() {
-            let mut gone =
-                BTreeSet::from_iter(before.keys().chain(self.admissions.keys()).copied());
-            // No roster knows of a recovery that is not confirmed yet.
-            gone.retain(|id| {
-                !after.contains_key(id)
-                    && self.admissions.get(id).is_none_or(|by| by.invite != self.topic.admin)
-            });
-            // Nor does the new chain know those that the old one has listed since they parted.
-            if let Some(forked_at) = old.forked_at(new) {
-                gone.retain(|id| before.get(id).is_none_or(|since| *since < forked_at));
-            }
-            for id in gone {
-                self.exclusions.insert(id, of(link, before.get(&id).copied().map_or(0, lifts)));
-            }
-        }
-        // Headers do not name the excluded, so it may be any member that only the new chain has.
-        if let Some(link) = old
-            .exclusions_since(new)
-            .next()
-            .filter(|(hash, _)| self.exclusions.values().all(|known| known.roster != *hash))
-        {
-            for id in after.keys().filter(|id| !before.contains_key(id)) {
-                self.exclusions.entry(*id).or_insert(of(link, 0));
-            }
-        }
-        self.exclusions.retain(|id, known| {
-            after.get(id).is_none_or(|since| lifts(*since) <= known.lifts && !known.is_on(new))
-        });
+        self.record_new_exclusions(old, new);
+        self.record_lost_exclusions(old, new);
+        self.end_lifted_exclusions(new);
         self.trim_exclusions();
+    }
+
+    /// Records the members that the new chain has excluded since the old one.
+    fn record_new_exclusions(&mut self, old: &Chain, new: &Chain) {
+        let Some((roster, header)) = new.exclusions_since(old).next() else { return };
+        let before = &old.head().body().members;
+        let after = &new.head().body().members;
+        let forked_at = old.forked_at(new);
+        for id in before.keys().chain(self.admissions.keys()) {
+            let since = before.get(id).copied();
+            // The new chain cannot have excluded a member that it never knew: an admin's machine whose recovery is
+            // not confirmed yet, or a member that only the old chain has listed after the fork.
+            let is_recovering =
+                self.admissions.get(id).is_some_and(|by| by.invite == self.topic.admin);
+            let is_after_fork =
+                since.zip(forked_at).is_some_and(|(since, forked_at)| since >= forked_at);
+            if !after.contains_key(id) && !is_recovering && !is_after_fork {
+                self.exclusions
+                    .insert(*id, Exclusion::new(roster, &header, since.map_or(0, lifts)));
+            }
+        }
+    }
+
+    /// Handles an exclusion that only the old chain has, and whose member this gateway does not know. Headers do not
+    /// name that member, so it may be any that only the new chain lists.
+    fn record_lost_exclusions(&mut self, old: &Chain, new: &Chain) {
+        let Some((roster, header)) = old.exclusions_since(new).next() else { return };
+        if self.exclusions.values().any(|known| known.roster == roster) {
+            return;
+        }
+        let before = &old.head().body().members;
+        let after = &new.head().body().members;
+        for id in after.keys().filter(|id| !before.contains_key(id)) {
+            self.exclusions.entry(*id).or_insert(Exclusion::new(roster, &header, 0));
+        }
+    }
+
+    /// Forgets the exclusions of members that an admin has listed again on purpose.
+    fn end_lifted_exclusions(&mut self, new: &Chain) {
+        let members = &new.head().body().members;
+        self.exclusions.retain(|id, known| {
+            let Some(since) = members.get(id) else { return true };
+            let is_lifted = lifts(*since) > known.lifts;
+            let is_invited_again = known.is_on(new);
+            !is_lifted && !is_invited_again
+        });
     }
 
     pub(super) fn trim_exclusions(&mut self) {
@@ -151,27 +176,24 @@ impl Epochs {
     pub(super) fn write_exclusions(&self, out: &mut Vec<u8>) {
         write_count(self.exclusions.len(), out);
         for (id, known) in &self.exclusions {
-            out.extend([id.0, known.roster.0].as_flattened());
-            out.extend(
-                [known.epoch, known.issued_at, known.lifts].map(u64::to_be_bytes).as_flattened(),
-            );
+            out.extend(id.0);
+            out.extend(known.roster.0);
+            out.extend(known.epoch.to_be_bytes());
+            out.extend(known.issued_at.to_be_bytes());
+            out.extend(known.lifts.to_be_bytes());
         }
     }
 }
 
 pub(super) fn read(reader: &mut Reader<'_>) -> Result<BTreeMap<MemberId, Exclusion>, Malformed> {
-    (0..reader.count(MAX_MEMBERS)?)
-        .map(|_| {
-            let (id, roster) = (MemberId(reader.array()?), RosterHash(reader.array()?));
-            Ok((
-                id,
-                Exclusion {
-                    roster,
-                    epoch: reader.u64()?,
-                    issued_at: reader.u64()?,
-                    lifts: reader.u64()?,
-                },
-            ))
-        })
-        .collect()
+    let mut exclusions = BTreeMap::new();
+    for _ in 0..reader.count(MAX_MEMBERS)? {
+        let id = MemberId(reader.array()?);
+        let roster = RosterHash(reader.array()?);
+        let epoch = reader.u64()?;
+        let issued_at = reader.u64()?;
+        let lifts = reader.u64()?;
+        exclusions.insert(id, Exclusion { epoch, issued_at, roster, lifts });
+    }
+    Ok(exclusions)
 }

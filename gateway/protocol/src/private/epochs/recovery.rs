@@ -1,4 +1,7 @@
 //! Brings a gateway back into a topic: from a backup, or with nothing but the admin key.
+//!
+//! Either way its roster may lack a removal. So it is unconfirmed, and neither signs nor sends, until other members or
+//! its operator confirm the roster.
 
 use std::collections::BTreeSet;
 
@@ -25,12 +28,16 @@ impl Epochs {
 
     /// The state after a restore. `self` is that of the backup, and `aside` the one that it has replaced.
     pub fn after_restore(self, aside: Option<Self>) -> Self {
-        match aside.filter(|aside| aside.topic == self.topic) {
-            Some(aside) if aside.me == self.me && !aside.is_behind(&self.position()) => {
-                Self { admin: self.admin.or(aside.admin), ..aside }
-            }
-            _ => Self { is_unconfirmed: self.chain.is_some() || self.is_unconfirmed, ..self },
+        if let Some(aside) = aside
+            && aside.topic == self.topic
+            && aside.me == self.me
+            && !aside.is_behind(&self.position())
+        {
+            // The replaced state knows all that the backup does.
+            return Self { admin: self.admin.or(aside.admin), ..aside };
         }
+        let has_roster = self.chain.is_some();
+        Self { is_unconfirmed: has_roster || self.is_unconfirmed, ..self }
     }
 
     /// Joins by what a member has answered to [`Self::admit_admin`]. The key of the invite is the admin key.
@@ -54,9 +61,11 @@ impl Epochs {
         Some(newest)
     }
 
-    /// Whether these members, met since a restore, confirm the roster. One may have been excluded, unless it is
-    /// the only other one and therefore the admin. No members confirm an admin, because it would sign their roster
-    /// again, and they may all be gateways of one excluded person.
+    /// Whether these members, met since a restore, confirm the roster.
+    ///
+    /// It takes two, because one may be the excluded member. In a topic of two, the other one is the admin, and is
+    /// enough. Members never confirm an admin: they may all be gateways of one excluded person, and the admin would
+    /// sign their roster again.
     pub fn is_confirmed_by(&self, met: &BTreeSet<MemberId>) -> bool {
         let Some(roster) = self.roster() else { return false };
         if self.is_admin() || self.is_recovered() {
@@ -86,30 +95,40 @@ impl Epochs {
     ) -> Vec<Output> {
         let mut next = Self { is_unconfirmed: false, earlier_chain: None, ..self.clone() };
         let mut out = Vec::new();
-        let mut change = || {
-            next.exclusions.retain(|id, _| !keep.contains(id));
-            if next.is_admin() && (!keep.is_empty() || !next.is_member(next.me)) {
-                let mut body = next.folded(moment.now)?;
-                body.members.entry(next.me).or_insert(moment.now);
-                keep.iter().for_each(|id| {
-                    _ = body.members.entry(*id).and_modify(|since| *since = lifts(*since) + 1)
-                });
-                if body.members.len() > MAX_MEMBERS {
-                    return Err(Refusal::Exhausted);
-                }
-                next.revise(body, moment, &mut out)?;
-            }
-            if remove.is_empty() {
-                Ok(())
-            } else {
-                next.rotate(remove.clone(), 0, moment, &mut out)
-            }
-        };
-        if let Err(refusal) = change() {
+        if let Err(refusal) = next.apply_confirmation(remove, keep, moment, &mut out) {
             return vec![Output::Refused(refusal)];
         }
         next.expire(moment.now);
         let before = std::mem::replace(self, next);
         self.outputs((before.reads(), before.publishes_in()), out)
+    }
+
+    fn apply_confirmation(
+        &mut self,
+        remove: BTreeSet<MemberId>,
+        keep: &BTreeSet<MemberId>,
+        moment: &mut StepContext<'_>,
+        out: &mut Vec<Output>,
+    ) -> Result<(), Refusal> {
+        self.exclusions.retain(|id, _| !keep.contains(id));
+        // An admin signs a roster that has the lifts, and after a recovery its own new machine.
+        if self.is_admin() && (!keep.is_empty() || !self.is_member(self.me)) {
+            let mut body = self.folded(moment.now)?;
+            body.members.entry(self.me).or_insert(moment.now);
+            for id in keep {
+                if let Some(since) = body.members.get_mut(id) {
+                    *since = lifts(*since) + 1;
+                }
+            }
+            if body.members.len() > MAX_MEMBERS {
+                return Err(Refusal::Exhausted);
+            }
+            self.revise(body, moment, out)?;
+        }
+        if !remove.is_empty() {
+            let grace_s = 0;
+            self.rotate(remove, grace_s, moment, out)?;
+        }
+        Ok(())
     }
 }

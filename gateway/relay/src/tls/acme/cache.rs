@@ -19,46 +19,68 @@ use tokio_rustls_acme::{AccountCache, CertCache, acme::Directory};
 
 use super::{TlsHealth, explain, orders::Orders};
 
-const ACCOUNT: &str = "cached_account";
-const CERTIFICATE: &str = "cached_cert";
-const ORDERS: &str = "orders";
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
+
+/// The files in the folder.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Saved {
+    Account,
+    Certificate,
+    Orders,
+}
 
 #[derive(Clone)]
 pub struct Cache {
     pub folder: PathBuf,
     pub domains: Vec<String>,
+    /// The URL of the ACME server.
     pub directory: String,
     pub client: Arc<ClientConfig>,
     pub health: TlsHealth,
     /// Copies of the files, so that a full disk causes no further orders.
-    pub written: Arc<Mutex<HashMap<&'static str, Vec<u8>>>>,
+    pub written: Arc<Mutex<HashMap<Saved, Vec<u8>>>>,
     /// The end of the backoff, in Unix seconds.
     pub not_before: u64,
 }
 
 impl Cache {
-    fn path(&self, name: &str) -> PathBuf {
-        let domains =
-            self.domains.iter().filter(|_| name != ACCOUNT).map(|domain| format!("{domain}\0"));
-        let hash = Sha256::digest(String::from_iter(domains) + &self.directory);
-        self.folder.join(format!("{name}_{}", BASE64URL_NOPAD.encode(&hash)))
+    /// The name has a hash of what the file is for, so that a change of the settings uses another file.
+    fn path(&self, which: Saved) -> PathBuf {
+        let mut digest = Sha256::new();
+        // One account serves all domains.
+        if which != Saved::Account {
+            for domain in &self.domains {
+                digest.update(format!("{domain}\0"));
+            }
+        }
+        digest.update(&self.directory);
+        let name = match which {
+            Saved::Account => "cached_account",
+            Saved::Certificate => "cached_cert",
+            Saved::Orders => "orders",
+        };
+        self.folder.join(format!("{name}_{}", BASE64URL_NOPAD.encode(&digest.finalize())))
     }
 
-    async fn read(&self, name: &str) -> Option<Vec<u8>> {
-        let written = self.written.lock().get(name).cloned();
-        written.or(tokio::fs::read(self.path(name)).await.ok())
+    async fn read(&self, which: Saved) -> Option<Vec<u8>> {
+        if let Some(written) = self.written.lock().get(&which) {
+            return Some(written.clone());
+        }
+        tokio::fs::read(self.path(which)).await.ok()
     }
 
-    async fn write(&self, name: &'static str, bytes: Vec<u8>) {
-        self.written.lock().insert(name, bytes.clone());
-        let (folder, path) = (self.folder.clone(), self.path(name));
+    async fn write(&self, which: Saved, bytes: Vec<u8>) {
+        self.written.lock().insert(which, bytes.clone());
+        let folder = self.folder.clone();
+        let path = self.path(which);
         let saved = tasks::blocking(move || {
             std::fs::create_dir_all(folder)?;
             files::replace(&path, |draft| {
-                File::create(draft).and_then(|mut file| file.write_all(&bytes).map(|()| file))
+                let mut file = File::create(draft)?;
+                file.write_all(&bytes)?;
+                Ok(file)
             })
         });
         if let Err(error) = saved.await.flatten() {
@@ -66,28 +88,25 @@ impl Cache {
         }
     }
 
+    /// Loads, trims, changes and saves the times of the orders.
     pub async fn change_orders(&self, change: impl FnOnce(&mut Orders)) -> Orders {
-        let mut orders: Orders =
-            serde_json::from_slice(&self.read(ORDERS).await.unwrap_or_default())
-                .unwrap_or_default();
+        let saved = self.read(Saved::Orders).await.unwrap_or_default();
+        let mut orders: Orders = serde_json::from_slice(&saved).unwrap_or_default();
         orders.trim(unix_now());
         change(&mut orders);
-        self.write(ORDERS, serde_json::to_vec(&orders).unwrap_or_default()).await;
+        self.write(Saved::Orders, serde_json::to_vec(&orders).unwrap_or_default()).await;
         orders
     }
 
+    /// The lifetime of the saved certificate; `None` unless it and its key are usable.
     async fn lifetime_s(&self) -> Option<u64> {
-        let saved = self.read(CERTIFICATE).await?;
-        any_ecdsa_type(&pem::private_key(&saved).ok()?).ok()?;
+        let saved = self.read(Saved::Certificate).await?;
+        let key = pem::private_key(&saved).ok()?;
+        any_ecdsa_type(&key).ok()?;
         let chain = pem::certificates(&saved).ok()?;
-        let (_, first) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
-        Some(
-            first
-                .validity()
-                .not_after
-                .timestamp()
-                .abs_diff(first.validity().not_before.timestamp()),
-        )
+        let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+        let validity = leaf.validity();
+        Some(validity.not_after.timestamp().abs_diff(validity.not_before.timestamp()))
     }
 
     pub async fn report(&self, why: &str) {
@@ -99,8 +118,16 @@ impl Cache {
     }
 
     async fn begin_order(&self) {
+        self.wait_for_limits().await;
+        self.wait_for_server().await;
+        // It counts as failed until its certificate comes, so that a crash counts too.
+        self.change_orders(|orders| orders.failed.push(unix_now())).await;
+    }
+
+    async fn wait_for_limits(&self) {
         let orders = self.change_orders(|_| {}).await;
-        let (allowed, now) = (orders.next(self.lifetime_s().await), unix_now());
+        let allowed = orders.next(self.lifetime_s().await);
+        let now = unix_now();
         if allowed > now.max(self.not_before) {
             let why = if orders.failed.last() > orders.issued.last() {
                 "the last one has failed"
@@ -113,15 +140,14 @@ impl Cache {
             ));
         }
         sleep(Duration::from_secs(allowed.max(self.not_before).saturating_sub(now))).await;
-        // A server that cannot be reached counts nothing.
+    }
+
+    /// Waits until the server answers. These attempts are no orders, so they do not count against its limits.
+    async fn wait_for_server(&self) {
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
-            let why = match timeout(
-                DIRECTORY_TIMEOUT,
-                Directory::discover(&self.client, &self.directory),
-            )
-            .await
-            {
+            let directory = Directory::discover(&self.client, &self.directory);
+            let why = match timeout(DIRECTORY_TIMEOUT, directory).await {
                 Ok(Ok(_)) => break,
                 Ok(Err(error)) => explain(error.into()),
                 Err(_) => "the ACME server does not answer".to_owned(),
@@ -129,7 +155,6 @@ impl Cache {
             self.report(&format!("{why}; retrying")).await;
             sleep(backoff.next_delay()).await;
         }
-        self.change_orders(|orders| orders.failed.push(unix_now())).await;
     }
 }
 
@@ -140,12 +165,12 @@ impl CertCache for Cache {
     async fn load_cert(&self, _: &[String], _: &str) -> Result<Option<Vec<u8>>, Infallible> {
         // Corrects the times of a clock that was ahead, before they can delay the renewal.
         self.change_orders(|_| {}).await;
-        Ok(self.read(CERTIFICATE).await)
+        Ok(self.read(Saved::Certificate).await)
     }
 
     async fn store_cert(&self, _: &[String], _: &str, pem: &[u8]) -> Result<(), Infallible> {
         self.change_orders(|orders| orders.issued.extend(orders.failed.pop())).await;
-        self.write(CERTIFICATE, pem.into()).await;
+        self.write(Saved::Certificate, pem.into()).await;
         Ok(())
     }
 }
@@ -156,14 +181,13 @@ impl AccountCache for Cache {
 
     async fn load_account(&self, _: &[String], _: &str) -> Result<Option<Vec<u8>>, Infallible> {
         self.begin_order().await;
-        Ok(self
-            .read(ACCOUNT)
-            .await
-            .filter(|key| any_ecdsa_type(&PrivateKeyDer::Pkcs8(key[..].into())).is_ok()))
+        let key = self.read(Saved::Account).await;
+        // Without a usable key, the library creates a new account.
+        Ok(key.filter(|key| any_ecdsa_type(&PrivateKeyDer::Pkcs8(key[..].into())).is_ok()))
     }
 
     async fn store_account(&self, _: &[String], _: &str, key: &[u8]) -> Result<(), Infallible> {
-        self.write(ACCOUNT, key.into()).await;
+        self.write(Saved::Account, key.into()).await;
         Ok(())
     }
 }

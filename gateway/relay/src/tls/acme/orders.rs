@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 const MAX_IN_PERIOD: usize = 4;
 const MIN_INTERVAL_S: u64 = 60;
+const HOUR_S: u64 = 3_600;
+const WEEK_S: u64 = 7 * 86_400;
 
 /// The times of the last orders, oldest first. An order counts as failed until its certificate has come.
 #[derive(Default, Serialize, Deserialize)]
@@ -21,22 +23,22 @@ impl Orders {
         }
     }
 
-    /// When the next order may begin, given the lifetime of the present certificate. With a wrong clock, even a
-    /// new one seems due.
+    /// When the next order may begin, given the lifetime of the present certificate.
     pub fn next(&self, lifetime_s: Option<u64>) -> u64 {
-        let after = |times: &[u64], count: usize, wait_s| {
-            times.iter().nth_back(count - 1).map_or(0, |at| at + wait_s)
+        let after_issue = match lifetime_s {
+            // With a wrong clock, even a new certificate seems due for renewal.
+            Some(lifetime_s) => earliest(&self.issued, 1, lifetime_s / 3),
+            None => earliest(&self.issued, MAX_IN_PERIOD, WEEK_S),
         };
-        let issuing = match lifetime_s {
-            Some(lifetime_s) => after(&self.issued, 1, lifetime_s / 3),
-            None => after(&self.issued, MAX_IN_PERIOD, 7 * 86_400),
-        };
-        issuing.max(after(&self.failed, 1, MIN_INTERVAL_S)).max(after(
-            &self.failed,
-            MAX_IN_PERIOD,
-            3_600,
-        ))
+        let after_failure = earliest(&self.failed, 1, MIN_INTERVAL_S);
+        let after_many_failures = earliest(&self.failed, MAX_IN_PERIOD, HOUR_S);
+        after_issue.max(after_failure).max(after_many_failures)
     }
+}
+
+/// The earliest time of a further order, if any period may have only `max` of these.
+fn earliest(times: &[u64], max: usize, period_s: u64) -> u64 {
+    times.iter().nth_back(max - 1).map_or(0, |at| at + period_s)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::{
     files,
     pipeline::{Audience, Candidate, EventWriter, Origin, Placement, Target, files::FOLDER},
     protocol::{TopicName, hex, kinds},
-    store::restore::Aside,
+    store::restore::{Aside, StoredRequest},
 };
 
 impl Merge<'_> {
@@ -50,7 +50,7 @@ impl Merge<'_> {
             self.read("deletions", |aside| aside.requests(cursor)).filter(|page| !page.is_empty())
         {
             let mut submitted = Vec::new();
-            for (row, event, placement, is_kept) in page {
+            for StoredRequest { row, event, placement, is_kept } in page {
                 cursor = row;
                 let related = self.core.store.related(&event, &Origin::Import)?;
                 if !is_kept && (related.present.is_some() || related.obsoleted.is_empty()) {

@@ -82,7 +82,8 @@ impl LiveSubscriptions<'_> {
         self.ends = self.ends.saturating_add(1);
         let again = (Instant::now() + pause).max(self.client.next_request_at());
         self.again = Some(self.again.map_or(again, |at| at.max(again)));
-        let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
+        let stream = &*self.relay.source.stream;
+        let url = &*self.relay.source.url;
         tracing::warn!(
             stream,
             url,

@@ -1,12 +1,12 @@
-//! Sends one HTTP request, on a connection that is made like those to relays.
+//! Sends one HTTP request. It connects as to a relay: with the same proxy, certificates and check of addresses.
 
 use std::time::Duration;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
-    Request,
-    body::Bytes,
+    Request, Response,
+    body::{Bytes, Incoming},
     client::conn::http1,
     header::{self, HeaderValue},
 };
@@ -20,7 +20,7 @@ use super::{RelayClientError, RelayClientOptions, connect};
 const RESERVED_HEADERS: [&str; 6] =
     ["host", "connection", "content-length", "transfer-encoding", "upgrade", "expect"];
 const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
-/// Tor builds a circuit first.
+/// Further time for a request through a proxy, because Tor builds a circuit first.
 const PROXY_DELAY: Duration = Duration::from_secs(15);
 
 impl HttpClient for RelayClientOptions {
@@ -31,7 +31,8 @@ impl HttpClient for RelayClientOptions {
     ) -> BoxFuture<'a, Result<HttpResponse, HttpError>> {
         let options = Self { only_global: addresses == Addresses::Public, ..self.clone() };
         let has_proxy = matches!(self.proxy.url_for(&request.url), Ok(Some(_)));
-        async move { send(request, request.timeout + PROXY_DELAY * has_proxy.into(), &options).await }.boxed()
+        let limit = if has_proxy { request.timeout + PROXY_DELAY } else { request.timeout };
+        async move { send(request, limit, &options).await }.boxed()
     }
 }
 
@@ -81,26 +82,11 @@ async fn exchange(
         }
         error => HttpError::Failed(error.to_string()),
     })?;
-    let failed = |error: hyper::Error| HttpError::Failed(error.to_string());
     let handshake = http1::Builder::new().max_buf_size(32 * 1024).handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(failed)?;
     let response = async {
-        let (head, body) = sender.send_request(built).await.map_err(failed)?.into_parts();
-        let (mut body, mut bytes) = (Limited::new(body, request.max_bytes), Vec::new());
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| match error.downcast() {
-                Ok(error) => failed(*error),
-                Err(_) => HttpError::Failed(format!(
-                    "the response is longer than {} bytes",
-                    request.max_bytes
-                )),
-            })?;
-            bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
-        }
-        let headers = head.headers.iter().map(|(name, value)| {
-            (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned())
-        });
-        Ok(HttpResponse { status: head.status.as_u16(), headers: headers.collect(), body: bytes })
+        let response = sender.send_request(built).await.map_err(failed)?;
+        read_response(response, request.max_bytes).await
     };
     tokio::pin!(response, connection);
     // The connection drives the body, and may end before all of it has been read.
@@ -108,4 +94,29 @@ async fn exchange(
         response = &mut response => response,
         _ = &mut connection => response.await,
     }
+}
+
+async fn read_response(
+    response: Response<Incoming>,
+    max_bytes: usize,
+) -> Result<HttpResponse, HttpError> {
+    let (head, body) = response.into_parts();
+    let mut body = Limited::new(body, max_bytes);
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        // An error is either one of the connection, or that of the limit.
+        let frame = frame.map_err(|error| match error.downcast::<hyper::Error>() {
+            Ok(error) => failed(*error),
+            Err(_) => HttpError::Failed(format!("the response is longer than {max_bytes} bytes")),
+        })?;
+        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+    }
+    let headers = head.headers.iter().map(|(name, value)| {
+        (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned())
+    });
+    Ok(HttpResponse { status: head.status.as_u16(), headers: headers.collect(), body: bytes })
+}
+
+fn failed(error: hyper::Error) -> HttpError {
+    HttpError::Failed(error.to_string())
 }

@@ -58,7 +58,8 @@ impl PooledRelay {
             converted
                 .push(nostr_sdk::Filter::from_json(json).map_err(|error| self.failure(&error))?);
         }
-        let (relay, observer) = (self.relay.clone(), self.observer.clone());
+        let relay = self.relay.clone();
+        let observer = self.observer.clone();
         let earlier_notices = observer.notices();
         let opening =
             self.relay.stream_events(converted, REQUEST_TIMEOUT, ReqExitPolicy::ExitOnEOSE);

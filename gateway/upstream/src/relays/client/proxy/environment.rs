@@ -1,7 +1,7 @@
 //! The proxy variables of this process.
 //!
-//! The libraries for ACME and pkarr read them too, have no option against that, and fail with SOCKS. So these get
-//! only HTTP proxies, and the same exemptions as relays.
+//! The libraries for ACME and pkarr read these variables too, which cannot be turned off, and they fail with a SOCKS
+//! proxy. So the gateway saves the variables for itself, and then changes them for the libraries.
 
 use std::{collections::BTreeMap, env, process::Command, sync::LazyLock};
 
@@ -9,15 +9,19 @@ use super::{VARIABLES, exempt_hosts};
 
 const NO_PROXY: [&str; 2] = ["no_proxy", "NO_PROXY"];
 
+/// The variables that were set and not empty, before [`prepare_for_libraries`] changed them.
 static AT_START: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
-    let names = VARIABLES[0]
-        .into_iter()
-        .chain(NO_PROXY)
-        .flat_map(|name| [name.to_owned(), name.to_ascii_lowercase()]);
-    let values = names.filter_map(|name| {
-        Some((name.clone(), env::var_os(name)?.to_string_lossy().trim().to_owned()))
-    });
-    values.filter(|(_, value)| !value.is_empty()).collect()
+    let mut variables = BTreeMap::new();
+    for name in VARIABLES.into_iter().flatten().chain(NO_PROXY) {
+        for spelling in [name.to_owned(), name.to_ascii_lowercase()] {
+            let value = env::var_os(&spelling).unwrap_or_default();
+            let value = value.to_string_lossy().trim().to_owned();
+            if !value.is_empty() {
+                variables.insert(spelling, value);
+            }
+        }
+    }
+    variables
 });
 
 pub(super) fn variable(name: &str) -> Option<String> {
@@ -29,21 +33,20 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     AT_START.keys().map(String::as_str).filter(|name| !NO_PROXY.contains(name))
 }
 
-/// Call it before the process has other threads at work.
+/// Removes SOCKS proxies, and exempts the same hosts from HTTP proxies as for relays. Call it before the process has
+/// other threads at work.
 #[allow(unsafe_code, reason = "the libraries read only the environment")]
 pub fn prepare_for_libraries() {
-    let exempt =
-        exempt_hosts(&NO_PROXY.into_iter().find_map(variable).unwrap_or_default(), |_| true);
+    let listed = NO_PROXY.into_iter().find_map(variable).unwrap_or_default();
+    let listed = exempt_hosts(&listed, |_port| true);
+    let exempt = format!("localhost,127.0.0.0/8,::1,{listed}");
     for name in names() {
         // SAFETY: no other thread uses the environment yet.
         unsafe {
             if AT_START[name].to_ascii_lowercase().starts_with("socks") {
                 env::remove_var(name);
             } else {
-                env::set_var(
-                    "NO_PROXY",
-                    format!("localhost,127.0.0.0/8,::1,{exempt}").trim_end_matches(','),
-                );
+                env::set_var("NO_PROXY", exempt.trim_end_matches(','));
             }
         }
     }

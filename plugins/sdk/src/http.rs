@@ -17,7 +17,8 @@ pub fn send(request: &Request) -> Result<Response, Error> {
 impl Request {
     /// Creates a `GET` that follows redirects.
     pub fn get(url: &str) -> Self {
-        let (method, url) = ("GET".to_owned(), url.to_owned());
+        let method = "GET".to_owned();
+        let url = url.to_owned();
         Self { method, url, headers: Vec::new(), body: Vec::new(), follow_redirects: true }
     }
 }

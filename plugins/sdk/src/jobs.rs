@@ -68,7 +68,7 @@ pub fn reject(id: &str, reason: &str) -> Result<(), Error> {
     jobs::reject(id, reason)
 }
 
-/// Has events that this plugin refused fetched from neighbors and evaluated again. Only the filter's ids,
+/// Asks the gateway to fetch and evaluate the events again that this plugin has refused. Only the filter's ids,
 /// authors and times count.
 ///
 /// # Errors

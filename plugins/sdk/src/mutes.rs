@@ -28,6 +28,7 @@ pub struct MuteList {
     pub hashtags: Entries,
     words: Entries,
     search: Words,
+    /// The times at which mutes end.
     ends: BTreeSet<u64>,
 }
 
@@ -94,17 +95,19 @@ impl MuteList {
         if let Some(hashtag) = hashtags.find(|hashtag| has(&self.hashtags, hashtag)) {
             return Some(Mute::Hashtag(hashtag));
         }
+        // A repost has no text of its own.
         if self.words.is_empty() || !embedded(event).is_empty() {
             return None;
         }
-        let search = |text: &str, is_link: bool| {
-            // Only a word like `casino.example` is meant for links.
-            let applies = |word: &str| has(&self.words, word) && (!is_link || word.contains('.'));
-            let word = self.search.find_whole(&words::lowered(text), applies)?;
-            Some(Mute::Word(word.to_owned()))
-        };
         let text::Readable { text, links } = text::readable(event);
-        search(&text, false).or_else(|| links.iter().find_map(|link| search(link, true)))
+        let is_muted = |word: &str| has(&self.words, word);
+        // Only a word like `casino.example` is meant for links.
+        let is_muted_in_links = |word: &str| is_muted(word) && word.contains('.');
+        let in_link =
+            |link: &String| self.search.find_whole(&words::lowered(link), is_muted_in_links);
+        let in_text = self.search.find_whole(&words::lowered(&text), is_muted);
+        let word = in_text.or_else(|| links.iter().find_map(in_link))?;
+        Some(Mute::Word(word.to_owned()))
     }
 
     /// Returns the muted words.

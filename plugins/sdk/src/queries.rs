@@ -29,7 +29,15 @@ pub trait QueryFilter: crate::EventFilter {
 impl Default for Filter {
     /// Has no condition.
     fn default() -> Self {
-        let (ids, authors, kinds, tags) = Default::default();
-        Self { ids, authors, kinds, tags, since: None, until: None, limit: None, has_search: false }
+        Self {
+            ids: Vec::new(),
+            authors: Vec::new(),
+            kinds: Vec::new(),
+            tags: Vec::new(),
+            since: None,
+            until: None,
+            limit: None,
+            has_search: false,
+        }
     }
 }

@@ -33,6 +33,7 @@ pub fn parent(event: &Event) -> Option<&str> {
         })
     };
     match event.kind {
+        // Notes, comments, voice comments and messages in live chats. Old clients write no marker.
         1 | 1_111 | 1_244 | 1_311 => ["reply", "root", ""].into_iter().find_map(marked),
         // The root is the channel (NIP-28).
         42 => marked("reply"),
@@ -42,13 +43,16 @@ pub fn parent(event: &Event) -> Option<&str> {
 
 /// Returns the id of the event that a repost names. Some clients copy the original's tags before it.
 pub fn reposted(event: &Event) -> Option<&str> {
-    REPOSTS.contains(&event.kind).then(|| values(event, "e").rfind(|id| is_id(id))).flatten()
+    if !REPOSTS.contains(&event.kind) {
+        return None;
+    }
+    values(event, "e").rfind(|id| is_id(id))
 }
 
 /// Returns the event inside a repost, followed by those inside it if it is a repost, too.
 pub fn embedded(event: &Event) -> Vec<Event> {
     fn inner(event: &Event) -> Option<Event> {
-        parse(REPOSTS.contains(&event.kind).then_some(&event.content)?)
+        if REPOSTS.contains(&event.kind) { parse(&event.content) } else { None }
     }
     std::iter::successors(inner(event), inner).take(MAX_REPOST_DEPTH).collect()
 }

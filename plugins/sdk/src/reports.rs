@@ -27,8 +27,8 @@ pub enum Subject<'a> {
     Author(&'a str),
 }
 
-/// Returns what a report is about. A report about an event or a file names its author, too, who is not
-/// meant then, even if that tag has a type, as Amethyst writes it.
+/// Returns what a report is about. A report about an event or a file also names the author, but is not about the
+/// author. That holds even if the author's tag has a type of report, as Amethyst writes it.
 pub fn subjects(report: &Event) -> Vec<Subject<'_>> {
     if ["e", "a", "x"].into_iter().all(|name| values(report, name).next().is_none()) {
         return values(report, "p").filter(|key| is_id(key)).map(Subject::Author).collect();

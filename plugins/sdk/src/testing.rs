@@ -39,6 +39,7 @@ mod memory;
 mod moderation;
 mod running;
 mod store;
+mod work;
 
 use std::{cell::RefCell, path::Path, rc::Rc};
 

@@ -8,6 +8,9 @@ use serde_json::Value;
 use crate::{Event, references, traffic};
 
 const MIN_IDENTIFIER_BYTES: usize = 32;
+/// Lengths in base64: the initialization vector of NIP-04, and the shortest payload of NIP-44.
+const IV_CHARS: usize = 24;
+const MIN_NIP44_CHARS: usize = 132;
 
 /// The text of an event, and the links that were taken out of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,8 +61,8 @@ pub fn is_encrypted(event: &Event) -> bool {
 fn is_ciphertext(text: &str) -> bool {
     let (payload, rest) = text.split_at(token_len(text));
     match rest.strip_prefix("?iv=") {
-        Some(iv) => iv.len() == 24 && token_len(iv) == 24,
-        None => rest.is_empty() && payload.len() >= 132 && payload.starts_with('A'),
+        Some(iv) => iv.len() == IV_CHARS && token_len(iv) == IV_CHARS,
+        None => rest.is_empty() && payload.len() >= MIN_NIP44_CHARS && payload.starts_with('A'),
     }
 }
 
@@ -76,13 +79,17 @@ impl Readable {
         }
     }
 
+    /// Appends a text, with a space in place of each link and identifier.
     fn add(&mut self, text: &str) {
-        let (mut copied, mut at) = (0, 0);
+        // The text is appended up to `copied`, and searched up to `at`.
+        let mut copied = 0;
+        let mut at = 0;
         while let Some(gap) = text.as_bytes()[at..].iter().position(u8::is_ascii_alphanumeric) {
             let mut start = at + gap;
             at = start + token_len(&text[start..]);
-            let (token, rest) = (&text[start..at], &text[at..]);
-            if rest.starts_with("://") || token == "www" && rest.starts_with('.') {
+            let token = &text[start..at];
+            let rest = &text[at..];
+            if rest.starts_with("://") || (token == "www" && rest.starts_with('.')) {
                 // A word may run into the scheme.
                 start += token.rfind("http").unwrap_or(0);
                 at += link_len(rest);
@@ -127,14 +134,19 @@ fn link_len(text: &str) -> usize {
         [b',' | b';' | b'|', rest @ ..] => rest.starts_with(b"http"),
         rest => !rest[0].is_ascii_graphic(),
     };
-    let end = text.len() - path.len() + (0..path.len()).find(is_end).unwrap_or(path.len());
+    let path_start = text.len() - path.len();
+    let end = path_start + (0..path.len()).find(is_end).unwrap_or(path.len());
+    // Punctuation at the end belongs to the sentence.
     text[..end].trim_end_matches(['.', ',', ';', '!', '?', '\'', ']']).len()
 }
 
 /// Recognizes encoded bytes: unlike joined words, they mix letters with digits and have few separators.
 fn is_identifier(token: &[u8]) -> bool {
+    if token.len() < MIN_IDENTIFIER_BYTES {
+        return false;
+    }
     let is_mixed = |pair: &&[u8]| pair[0].is_ascii_alphabetic() && pair[1].is_ascii_digit();
-    token.len() >= MIN_IDENTIFIER_BYTES
-        && token.windows(2).filter(is_mixed).nth(2).is_some()
-        && token.iter().filter(|byte| !byte.is_ascii_alphanumeric()).count() <= token.len() / 8
+    let mixed_pairs = token.windows(2).filter(is_mixed).take(3).count();
+    let separators = token.iter().filter(|byte| !byte.is_ascii_alphanumeric());
+    mixed_pairs == 3 && separators.count() <= token.len() / 8
 }

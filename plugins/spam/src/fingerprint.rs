@@ -26,6 +26,7 @@ impl Fingerprint {
     /// Returns `None` for a text whose repetition means nothing, like a greeting.
     pub fn new(text: &str, link: Option<&str>, content_bytes: usize) -> Option<Self> {
         let (hashes, letters) = split(text);
+        // Only texts with the same salt can share an anchor. For a short text, that is its link.
         let salt = match link {
             _ if letters < MIN_LETTERS_WITH_LINK => return None,
             _ if letters < MIN_LETTERS => hash(link?.split(['?', '#']).next()?),
@@ -43,8 +44,8 @@ impl Fingerprint {
         (words.len() >= min_words).then_some(Self { words, anchors })
     }
 
-    /// For the copies that one author sends to people, which those of other keys must not displace. Any page of a
-    /// site counts here, and so does one link with hardly any text.
+    /// A fingerprint that matches only texts of the same author, so that other keys cannot displace its copies. It is
+    /// for texts that are sent to people. All pages of a site count as one link here, and a link needs no text.
     pub fn of_author(
         author: &str,
         text: &str,
@@ -70,9 +71,11 @@ impl Fingerprint {
         let shared =
             Vec::from_iter(own.iter().copied().filter(|word| other.binary_search(word).is_ok()));
         let numbers = |words: &[u16]| words.iter().filter(|&&word| word & 1 == 1).count();
-        100 * shared.len() >= MIN_SHARED_PERCENT * own.len().min(other.len())
-            && 2 * shared.len() >= own.len().max(other.len())
-            && numbers(own).min(numbers(other)) < numbers(&shared) + 2
+        let covers_shorter = 100 * shared.len() >= MIN_SHARED_PERCENT * own.len().min(other.len());
+        let covers_half_of_longer = 2 * shared.len() >= own.len().max(other.len());
+        // One number may differ, because spam adds a counter to each copy.
+        let has_same_numbers = numbers(own).min(numbers(other)) <= numbers(&shared) + 1;
+        covers_shorter && covers_half_of_longer && has_same_numbers
     }
 }
 
@@ -83,36 +86,85 @@ fn grid_hash(text: &str) -> u64 {
     if squares.clone().count() < MIN_GRID_SQUARES { 0 } else { squares.map(u64::from).fold(0, mix) }
 }
 
-/// Returns the hashes of the first words, and the number of their letters. Chinese and Japanese have no
-/// spaces, so an ideograph counts as a word of two letters, and three kana as a word.
+/// Chinese and Japanese have no spaces, so an ideograph counts as a word of two letters, and three kana as a word.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Script {
+    #[default]
+    Separator,
+    Ideograph,
+    Kana,
+    /// Other letters, and digits.
+    Spaced,
+}
+
+impl Script {
+    fn of(character: char) -> Self {
+        match character {
+            '\u{3400}'..='\u{9fff}' => Self::Ideograph,
+            '\u{3040}'..='\u{30ff}' => Self::Kana,
+            _ if character.is_ascii_digit() || character.is_alphabetic() => Self::Spaced,
+            _ => Self::Separator,
+        }
+    }
+}
+
+/// A word that is being read.
+#[derive(Default)]
+struct Word {
+    script: Script,
+    hash: u64,
+    length: usize,
+    letters: usize,
+}
+
+impl Word {
+    fn ends_before(&self, next: Script) -> bool {
+        match self.script {
+            Script::Separator => false,
+            Script::Ideograph => true,
+            Script::Kana => next != Script::Kana || self.length == 3,
+            Script::Spaced => next != Script::Spaced,
+        }
+    }
+
+    fn push(&mut self, character: char, script: Script) {
+        self.script = script;
+        self.hash = character.to_lowercase().map(u64::from).fold(self.hash, mix);
+        self.length += 1;
+        if script == Script::Ideograph {
+            self.letters += 2;
+        } else if !character.is_ascii_digit() {
+            self.letters += 1;
+        }
+    }
+}
+
+/// Returns the hashes of the first words, and the number of their letters.
 fn split(text: &str) -> (Vec<u64>, usize) {
-    let (mut words, mut letters) = (Vec::with_capacity(MAX_WORDS), 0);
-    let (mut word, mut length, mut is_number, mut max_length) = (0_u64, 0, true, 0);
+    let mut hashes = Vec::with_capacity(MAX_WORDS);
+    let mut letters = 0;
+    let mut word = Word::default();
+    // The space ends the last word.
     for character in text.chars().take(MAX_CHARS).chain([' ']) {
-        let (limit, weight) = match character {
-            '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => continue,
-            '\u{3400}'..='\u{9fff}' => (1, 2),
-            '\u{3040}'..='\u{30ff}' => (3, 1),
-            '0'..='9' => (MAX_CHARS, 0),
-            _ if character.is_alphabetic() => (MAX_CHARS, 1),
-            _ => (0, 0),
-        };
-        if length > 0 && (limit != max_length || length == limit) {
-            words.push((word << 1) | u64::from(is_number));
-            (word, length, is_number) = (0, 0, true);
-            if words.len() == MAX_WORDS {
+        let is_invisible = matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
+        if is_invisible {
+            continue;
+        }
+        let script = Script::of(character);
+        if word.ends_before(script) {
+            let is_number = word.letters == 0;
+            hashes.push((word.hash << 1) | u64::from(is_number));
+            letters += word.letters;
+            word = Word::default();
+            if hashes.len() == MAX_WORDS {
                 break;
             }
         }
-        max_length = limit;
-        if limit > 0 {
-            word = character.to_lowercase().map(u64::from).fold(word, mix);
-            length += 1;
-            letters += weight;
-            is_number &= weight == 0;
+        if script != Script::Separator {
+            word.push(character, script);
         }
     }
-    (words, letters)
+    (hashes, letters)
 }
 
 pub fn distinct<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {

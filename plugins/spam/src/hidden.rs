@@ -1,6 +1,8 @@
-//! The ids and authors of the latest hidden events, in a set-associative `kv` table.
+//! The ids and authors of the latest hidden events.
 //!
-//! An id is saved with its repetition, so its score stays when the wave is evicted.
+//! The hash of a key selects one of a fixed number of `kv` values, which has the newest entries for that slot (a
+//! set-associative cache). So no flood can fill `kv`. An id is saved with how often its text was repeated, so that its
+//! score stays when the record of those copies is evicted.
 
 use nostr_gateway_plugin::kv;
 
@@ -30,12 +32,15 @@ pub fn set(key: &str, value: Option<Repetition>) {
         let old = entries(saved.as_deref().unwrap_or_default());
         new.extend(old.iter().filter(|entry| !entry.starts_with(&tag)).flatten());
         new.truncate(MAX_ENTRIES * ENTRY_BYTES);
-        if kv::compare_and_set(&slot, saved.as_deref(), &new, None).unwrap_or(true) {
+        // Only a change by another instance is worth a further attempt, and no error is.
+        let result = kv::compare_and_set(&slot, saved.as_deref(), &new, None);
+        if !matches!(result, Ok(false)) {
             return;
         }
     }
 }
 
+/// The `kv` key of the slot, and the bytes with which the entry begins.
 fn locate(key: &str) -> (String, [u8; 8]) {
     let hash = hash(key);
     (format!("h{:x}", hash % SLOTS), hash.to_le_bytes())

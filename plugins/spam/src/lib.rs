@@ -1,4 +1,7 @@
 //! Hides the events of strangers whose behavior adds up to a spam score.
+//!
+//! A text gets a [`fingerprint`], by which [`waves`] finds its earlier copies. The [`score`] weighs that repetition with
+//! the text's [`destination`] and what is known of the author. Every event is accepted, so a mistake loses nothing.
 
 mod destination;
 mod fingerprint;
@@ -93,8 +96,10 @@ impl Spam {
             repetition: repetition.max(saved.unwrap_or_default()),
             destination: destination.map(|found| found.kind),
         };
-        let reason = if is_stranger() { evidence.reason(self.threshold) } else { None };
-        let reason = reason.filter(|_| !is_followed(event));
+        let mut reason = if is_stranger() { evidence.reason(self.threshold) } else { None };
+        if reason.is_some() && is_followed(event) {
+            reason = None;
+        }
         if let Some(reason) = &reason {
             hiding::hide(reason, None);
             hidden::set(&event.id, Some(evidence.repetition));

@@ -29,7 +29,9 @@ impl QueryFilter for NoScraping {
         }
         let since = now().saturating_sub(self.window_s);
         let narrow = |filter: &Filter| {
-            Some(Filter { since: is_broad(filter).then_some(since), ..Filter::default() })
+            // These conditions are added to those of the client's filter.
+            let since = if is_broad(filter) { Some(since) } else { None };
+            Some(Filter { since, ..Filter::default() })
         };
         QueryVerdict::Narrow(query.filters.iter().map(narrow).collect())
     }

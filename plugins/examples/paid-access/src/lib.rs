@@ -37,12 +37,9 @@ impl Background for PaidAccess {
         let answer: serde_json::Value =
             http::send(&request).map_err(http::Error::into_message)?.json()?;
         let has_paid = answer["paid"].as_bool().ok_or("the response has no field `paid`")?;
+        let ttl_s = if has_paid { PAID_TTL_S } else { UNPAID_TTL_S };
         // A full cache only costs another request.
-        let _ = kv::set_json(
-            &pubkey,
-            &has_paid,
-            Some(if has_paid { PAID_TTL_S } else { UNPAID_TTL_S }),
-        );
+        let _ = kv::set_json(&pubkey, &has_paid, Some(ttl_s));
         for Event { id, .. } in jobs::waiting() {
             let decided =
                 if has_paid { jobs::release(&id) } else { jobs::reject(&id, &self.reason) };

@@ -1,64 +1,18 @@
 //! Implements `jobs`, `http` and `downloads` for tests. Granted hosts, rate limits, redirects and the
 //! narrower scope of a plugin with `http` are left to `nostr-gateway plugin test`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-};
+use std::mem;
 
-use super::{Gateway, host::ask};
+use super::{
+    Gateway,
+    host::ask,
+    work::{Call, Waiting},
+};
 use crate::{
     Event, Verdict,
     http::{Error, Request, Response},
     lookup::Filter,
 };
-
-/// The export that is running.
-#[derive(Default)]
-pub enum Call {
-    #[default]
-    Other,
-    /// With the job that the event is to wait for.
-    Evaluate(Option<String>),
-    Check,
-    Run(Option<String>),
-}
-
-struct Waiting {
-    job: String,
-    event: Event,
-    topics: Vec<String>,
-}
-
-#[derive(Default)]
-pub struct Work {
-    call: Call,
-    queued: BTreeSet<String>,
-    waiting: Vec<Waiting>,
-    /// By event id.
-    decisions: BTreeMap<String, Verdict>,
-    retried: Vec<Filter>,
-    requests: Vec<Request>,
-    /// By URL.
-    responses: BTreeMap<String, Result<Response, Error>>,
-    downloads: BTreeMap<String, Vec<u8>>,
-}
-
-impl Work {
-    pub fn hold(&mut self, job: String, event: &Event, topics: Vec<String>) {
-        self.decisions.remove(&event.id);
-        self.waiting.push(Waiting { job, event: event.clone(), topics });
-    }
-
-    pub fn take_jobs(&mut self) -> BTreeSet<String> {
-        self.queued.extend(self.waiting.iter().map(|waiting| waiting.job.clone()));
-        mem::take(&mut self.queued)
-    }
-
-    fn is_running(&self, job: &str) -> bool {
-        matches!(&self.call, Call::Run(Some(running)) if running == job)
-    }
-}
 
 impl Gateway {
     /// Scripts the response to a URL from now on. Requests to other URLs fail.

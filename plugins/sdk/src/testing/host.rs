@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use super::{NOW, background::Work, memory::Memory, moderation::Moderation, store::Store};
+use super::{NOW, memory::Memory, moderation::Moderation, store::Store, work::Work};
 
 /// The state of a mock host.
 pub struct State {

@@ -2,7 +2,7 @@
 
 use std::{mem, path::Path};
 
-use super::{Gateway, Hidden, background::Call, events, host::ask};
+use super::{Gateway, Hidden, events, host::ask, work::Call};
 use crate::{
     Background, Context, Event, EventFilter, QueryFilter, Verdict,
     queries::{Query, QueryVerdict},

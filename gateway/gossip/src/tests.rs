@@ -12,10 +12,10 @@ use iroh::{Endpoint, SecretKey, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
     Audience, Candidate, Context, Count, Decision, Direction, EventReader, EventWriter, IdSet,
     Ingest, JoinSource, JoinedTopics, LogEntry, MemorySecrets, Origin, Outcome, PeerStore,
-    Placement, Policy, PolicyWorker, Presence, PrivateTopics, Reach, Removal, RotationPolicy,
-    Routes, Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, SecretStore, Seq, Span,
-    StartIngest, StoreError, Target, TopicIds, TopicStore, Viewer, Visit, VisitHandler,
-    VisitPolicy, Withheld, Write, WriteOutcome, neighbor_queries::QueryStore, retry::Discard,
+    Placement, Policy, PolicyWorker, Presence, PrivateTopics, Reach, Removal, Routes, Routing,
+    SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, SecretStore, Seq, Span, StartIngest,
+    StoreError, Target, TopicIds, TopicStore, Viewer, Visit, VisitHandler, VisitPolicy, Withheld,
+    Write, WriteOutcome, neighbor_queries::QueryStore, retry::Discard,
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, VerifiedEvent,

@@ -146,3 +146,90 @@ pub async fn download(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    const START: &str = "https://a.example/";
+
+    /// Redirects to each location in turn, and then answers with 200.
+    struct Redirects {
+        locations: Vec<&'static str>,
+        sent: Mutex<Vec<(HttpRequest, Addresses)>>,
+    }
+
+    impl Redirects {
+        fn to(locations: &[&'static str]) -> Self {
+            Self { locations: locations.to_vec(), sent: Mutex::default() }
+        }
+
+        async fn status_of(&self, request: HttpRequest) -> Result<u16, HttpError> {
+            Ok(request.send(self, |_| Ok(Addresses::Public)).await?.status)
+        }
+    }
+
+    impl HttpClient for Redirects {
+        fn send<'a>(
+            &'a self,
+            request: &'a HttpRequest,
+            addresses: Addresses,
+        ) -> BoxFuture<'a, Result<HttpResponse, HttpError>> {
+            let mut sent = self.sent.lock();
+            let mut response = HttpResponse { status: 200, ..HttpResponse::default() };
+            if let Some(&location) = self.locations.get(sent.len()) {
+                response.status = 302;
+                response.headers.push(("location".to_owned(), location.to_owned()));
+            }
+            sent.push((request.clone(), addresses));
+            Box::pin(async { Ok(response) })
+        }
+    }
+
+    fn get() -> HttpRequest {
+        HttpRequest::get(parse_url(START).unwrap(), 100, Duration::from_secs(1))
+    }
+
+    #[tokio::test]
+    async fn five_redirects_are_followed_and_only_for_a_get_that_asks() {
+        assert_eq!(Redirects::to(&["/"; 5]).status_of(get()).await, Ok(200));
+        let too_many = HttpError::Failed("more than 5 redirects".to_owned());
+        assert_eq!(Redirects::to(&["/"; 6]).status_of(get()).await, Err(too_many));
+        for request in [
+            HttpRequest { method: "POST".to_owned(), ..get() },
+            HttpRequest { follows_redirects: false, ..get() },
+        ] {
+            assert_eq!(Redirects::to(&["/"]).status_of(request).await, Ok(302));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_redirect_may_neither_leave_https_nor_name_a_user() {
+        for location in ["http://a.example/", "https://user@a.example/"] {
+            let client = Redirects::to(&[location]);
+            let status = client.status_of(get()).await;
+            assert!(matches!(status, Err(HttpError::Denied(_))), "{location}: {status:?}");
+            assert_eq!(client.sent.lock().len(), 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn another_origin_gets_neither_headers_nor_body() {
+        let client = Redirects::to(&["/moved", "https://a.example:8443/"]);
+        let headers = vec![("x-token".to_owned(), "secret".to_owned())];
+        client.status_of(HttpRequest { headers, body: b"ping".to_vec(), ..get() }).await.unwrap();
+        let sent = client.sent.into_inner();
+        let sizes = sent.iter().map(|(request, _)| (request.headers.len(), request.body.len()));
+        assert_eq!(Vec::from_iter(sizes), [(1, 4), (1, 4), (0, 0)]);
+    }
+
+    #[tokio::test]
+    async fn only_the_chosen_origin_of_a_download_may_be_private() {
+        let client = Redirects::to(&["/moved", "https://b.example/"]);
+        download(&client, START, 100, Duration::from_secs(1)).await.unwrap();
+        let allowed = Vec::from_iter(client.sent.lock().iter().map(|(_, addresses)| *addresses));
+        assert_eq!(allowed, [Addresses::Any, Addresses::Any, Addresses::Public]);
+    }
+}

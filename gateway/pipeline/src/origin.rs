@@ -288,4 +288,12 @@ mod tests {
         assert!(!is_from_relay("upstream/t", "s", "wss://a"));
         assert!(!is_from_relay("client", "s", "wss://a"));
     }
+
+    #[test]
+    fn only_the_log_name_client_stands_for_a_client() {
+        assert!(is_from_client("client"));
+        for name in ["import", "topic/client", "upstream/client", "clients", ""] {
+            assert!(!is_from_client(name), "{name}");
+        }
+    }
 }

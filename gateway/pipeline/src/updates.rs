@@ -226,4 +226,31 @@ mod tests {
         assert_eq!(obsoletes(&twin, &article), twin.id < article.id);
         assert_eq!(obsoletes(&article, &twin), article.id < twin.id);
     }
+
+    fn scope(topics: &[&str], shared: &[&str], since: u64) -> UpdateScope {
+        let parse =
+            |names: &[&str]| names.iter().map(|&name| TopicName::new(name).unwrap()).collect();
+        UpdateScope { topics: parse(topics), shared: parse(shared), since }
+    }
+
+    #[test]
+    fn a_feed_restarts_only_if_its_scope_includes_more_events() {
+        let start = FeedPosition::default();
+        let position = FeedPosition::before_kind(5);
+        for (next, expected) in [
+            (scope(&["a", "b"], &["a"], 10), position),
+            (scope(&["a"], &["a"], 10), position),
+            (scope(&["a", "b"], &["a", "b"], 10), position),
+            (scope(&["a", "b"], &["a"], 9), position),
+            (scope(&["a", "c"], &["a"], 10), start),
+            (scope(&["a", "b"], &["b"], 10), start),
+            (scope(&["a", "b"], &["a"], 11), start),
+        ] {
+            let scope = scope(&["a", "b"], &["a"], 10);
+            let mut feed = UpdateFeed { scope, position, ..UpdateFeed::default() };
+            feed.set_scope(next.clone());
+            assert_eq!(feed.position, expected, "{next:?}");
+            assert_eq!(feed.scope, next);
+        }
+    }
 }

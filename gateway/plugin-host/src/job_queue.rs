@@ -163,19 +163,47 @@ impl fmt::Display for AwaitedJob {
 }
 
 #[cfg(test)]
-#[tokio::test(start_paused = true)]
-async fn the_backoff_grows_with_time_and_not_with_a_burst_of_events() {
-    let queue = JobQueue::new("plugin".to_owned());
-    for _ in 0..20 {
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_backoff_grows_with_time_and_not_with_a_burst_of_events() {
+        let queue = JobQueue::new("plugin".to_owned());
+        for _ in 0..20 {
+            queue.push("job".to_owned());
+            queue.finish(&queue.next().await, RunEnd::Undecided);
+        }
+        let mut pauses = Vec::new();
+        for _ in 0..20 {
+            let began_at = Instant::now();
+            queue.finish(&queue.next().await, RunEnd::Undecided);
+            pauses.push(began_at.elapsed().as_secs());
+        }
+        assert!((1..=2).contains(&pauses[0]), "{pauses:?}");
+        assert!((450..=600).contains(&pauses[19]), "{pauses:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn equal_jobs_are_queued_once_and_never_run_together() {
+        let queue = JobQueue::new("plugin".to_owned());
         queue.push("job".to_owned());
-        queue.finish(&queue.next().await, RunEnd::Undecided);
+        assert_eq!(queue.take().unwrap(), "job");
+        queue.push("job".to_owned());
+        queue.push("job".to_owned());
+        assert_eq!(queue.take(), Err(None));
+        queue.finish("job", RunEnd::Done);
+        assert_eq!(queue.take().unwrap(), "job");
+        queue.finish("job", RunEnd::Done);
+        assert!(!queue.contains("job"));
     }
-    let mut pauses = Vec::new();
-    for _ in 0..20 {
-        let began_at = Instant::now();
-        queue.finish(&queue.next().await, RunEnd::Undecided);
-        pauses.push(began_at.elapsed().as_secs());
+
+    #[test]
+    fn a_queue_of_4000_jobs_accepts_only_those_that_it_has() {
+        let queue = JobQueue::new("plugin".to_owned());
+        for number in 0..4_000 {
+            drop(queue.reserve(number.to_string()).unwrap());
+        }
+        assert!(queue.reserve("new".to_owned()).is_none());
+        assert!(queue.reserve("0".to_owned()).is_some());
     }
-    assert!((1..=2).contains(&pauses[0]), "{pauses:?}");
-    assert!((450..=600).contains(&pauses[19]), "{pauses:?}");
 }

@@ -236,6 +236,8 @@ fn arrival(Context { direction, origin, topics, received_at }: &Context<'_>) -> 
 
 #[cfg(test)]
 mod tests {
+    use nostr_gateway_protocol::test_events::Author;
+
     use super::*;
 
     #[test]
@@ -253,6 +255,66 @@ mod tests {
                 (entries.len(), entries[0].text.as_str(), totals["output"]),
                 (kept + 1, "why", 3_000)
             );
+        }
+    }
+
+    const FOR_OPERATOR: LogSelection =
+        LogSelection { only_failures: false, with_confidential: true, limit: usize::MAX };
+    const FOR_PAGE: LogSelection = LogSelection { with_confidential: false, ..FOR_OPERATOR };
+
+    fn texts(recent: &Recent, selection: LogSelection) -> Vec<String> {
+        recent.read(selection).entries.into_iter().map(|entry| entry.text).collect()
+    }
+
+    #[test]
+    fn verdicts_about_messages_their_deletions_and_drafts_are_confidential() {
+        let recent = Recent::default();
+        let context = Context {
+            direction: Direction::In,
+            origin: &Origin::Import,
+            topics: &[],
+            received_at: 1,
+        };
+        for (kind, text) in [(1, "note"), (4, "message"), (5, "deletion"), (30_024, "draft")] {
+            let event = Author::new(1).sign(1, kind, &[&["k", "4"]], "");
+            recent.add(LogAction::Reject, text.into(), false, Some((&event, &context)));
+        }
+        assert_eq!(texts(&recent, FOR_PAGE), ["note"]);
+        assert_eq!(texts(&recent, FOR_OPERATOR), ["note", "message", "deletion", "draft"]);
+    }
+
+    #[test]
+    fn output_is_confidential_while_a_call_may_quote_a_message() {
+        let recent = Recent::default();
+        for (kind, time, text) in [
+            (1, JOB_TIME, "during a note"),
+            (4, Duration::ZERO, "after a message"),
+            (4, JOB_TIME, "during a message"),
+            (4, Duration::ZERO, "after a shorter call in between"),
+        ] {
+            recent.begin_call(&Author::new(1).sign(1, kind, &[], ""), time);
+            recent.add_text(LogAction::Output, text.into());
+        }
+        assert_eq!(texts(&recent, FOR_PAGE), ["during a note", "after a message"]);
+        assert_eq!(texts(&recent, FOR_OPERATOR).len(), 4);
+    }
+
+    #[test]
+    fn actions_have_their_released_names_in_json_and_text() {
+        for (action, name) in [
+            (LogAction::Failed, "failed"),
+            (LogAction::Hide, "hide"),
+            (LogAction::Hold, "hold"),
+            (LogAction::NarrowQuery, "narrow-query"),
+            (LogAction::Output, "output"),
+            (LogAction::Reject, "reject"),
+            (LogAction::RejectQuery, "reject-query"),
+            (LogAction::Release, "release"),
+            (LogAction::Route, "route"),
+            (LogAction::ShadowReject, "shadow-reject"),
+        ] {
+            assert_eq!(json!(action), name);
+            assert_eq!(action.to_string(), name);
         }
     }
 }

@@ -11,6 +11,7 @@ mod full_disk;
 mod gone;
 mod hidden;
 mod hidden_ids;
+mod log_pages;
 mod plugins;
 mod tags;
 mod totals;

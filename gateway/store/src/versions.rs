@@ -126,3 +126,34 @@ pub(crate) fn newer_than(connection: &Connection, row: i64) -> rusqlite::Result<
     let all = rows(connection, &PublicKey(author), kind, &identifier)?;
     Ok(all.into_iter().take_while(|other| *other != row).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_protocol::TopicName;
+
+    use super::*;
+
+    fn private(topics: &[&str]) -> Placement {
+        Placement::private(topics.iter().map(|&name| TopicName::new(name).unwrap()).collect())
+    }
+
+    #[test]
+    fn a_version_covers_only_audiences_within_its_own() {
+        let public = Placement::new(Audience::Public, Vec::new());
+        let local = Placement::new(Audience::Local(LocalReason::Localhost), Vec::new());
+        let waiting = Placement::new(Audience::Local(LocalReason::Waiting), Vec::new());
+        for (newer, older, expected) in [
+            (&public, &private(&["a"]), true),
+            (&public, &waiting, true),
+            (&private(&["a", "b"]), &private(&["a"]), true),
+            (&private(&["a"]), &private(&["a", "b"]), false),
+            (&private(&["local"]), &local, false),
+            (&local, &local, true),
+            (&local, &public, false),
+            (&local, &waiting, false),
+            (&waiting, &waiting, false),
+        ] {
+            assert_eq!(covers(&scopes(newer), older), expected, "{newer:?} {older:?}");
+        }
+    }
+}

@@ -54,9 +54,14 @@ async fn naming_1000_hashes_brings_no_foreign_file_and_blocks_no_other() {
     foreign.share(&admin, &keys, "attic").await;
     let hashes = [foreign.hash.clone()].into_iter().chain((1..1_000).map(|n| format!("{n:064x}")));
     let links = Vec::from_iter(hashes.map(|hash| format!("http://{}/{hash}", admin.relay)));
-    let notes = [events::note(&Keys::generate(), &links.join(" "))];
+    // Only 32 hashes of a note count.
+    let author = Keys::generate();
+    let notes =
+        Vec::from_iter(links.chunks(32).map(|links| events::note(&author, &links.join(" "))));
     publish(&member, &notes).await;
     becomes(&admin, &notes).await;
+    let status = member.command(&["status", "--json"]).await.json();
+    assert_eq!(status["files"]["missing"], 1_000);
     shared.share(&admin, &keys, "den").await;
     shared.wait_for_disk(&member, true).await;
     foreign.assert_unknown(&member, &[]).await;

@@ -98,3 +98,70 @@ fn parse(header: &str) -> Option<VerifiedEvent> {
     let event = Event::parse(str::from_utf8(&bytes).ok()?).ok()?;
     VerifiedEvent::verify(event).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use data_encoding::{BASE64, BASE64URL, BASE64URL_NOPAD};
+    use nostr_gateway_pipeline::files::FileRights;
+    use nostr_gateway_protocol::{OwnUrls, test_events::Author};
+
+    use super::*;
+
+    const FILE: FileHash = [7; 32];
+    const UNEXPIRED: &[&str] = &["expiration", "9000000000"];
+
+    fn permits_file(token: &Event, verb: &str) -> bool {
+        let client = FileClient {
+            rights: Box::new(|_| FileRights::default()),
+            is_own_page: false,
+            link_topics: [].into(),
+            own_urls: OwnUrls::new(["wss://own.example"]),
+            base_url: String::new(),
+        };
+        let value = format!("Nostr {}", BASE64.encode(token.json().as_bytes()));
+        let mut headers = HeaderMap::new();
+        headers.insert("authorization", value.parse().unwrap());
+        Token::read(&headers, verb, &client).and_then(|token| token.key_for(&FILE)).is_ok()
+    }
+
+    #[test]
+    fn a_token_needs_its_kind_an_expiration_and_a_plausible_time() {
+        let author = Author::new(1);
+        let tags = [&["t", "get"][..], &["x", &hex::encode(&FILE)], UNEXPIRED];
+        let now = unix_now();
+        assert!(permits_file(&author.sign(now + 600, 24_242, &tags, ""), "get"));
+        assert!(!permits_file(&author.sign(now + 900, 24_242, &tags, ""), "get"));
+        assert!(!permits_file(&author.sign(now, 27_235, &tags, ""), "get"));
+        assert!(!permits_file(&author.sign(now, 24_242, &tags[..2], ""), "get"));
+    }
+
+    #[test]
+    fn the_own_server_replaces_the_hash_only_for_reading() {
+        for (verb, server, expected) in [
+            ("get", "own.example", true),
+            ("get", "https://own.example/files", true),
+            ("get", "https://other.example/own.example", false),
+            ("upload", "own.example", false),
+            ("delete", "own.example", false),
+        ] {
+            let tags = [&["t", verb][..], &["server", server], UNEXPIRED];
+            let token = Author::new(1).sign(1, 24_242, &tags, "");
+            assert_eq!(permits_file(&token, verb), expected, "{verb} {server}");
+        }
+        let with_neither = Author::new(1).sign(1, 24_242, &[&["t", "get"], UNEXPIRED], "");
+        assert!(!permits_file(&with_neither, "get"));
+    }
+
+    #[test]
+    fn a_token_is_verified_in_each_variant_of_base64() {
+        // The alphabets differ for these characters, and at least one of two lengths needs padding.
+        for content in ["???>>>", "???>>>>"] {
+            let token = Author::new(1).sign(1, 24_242, &[], content);
+            for encoding in [BASE64, BASE64_NOPAD, BASE64URL, BASE64URL_NOPAD] {
+                let header = |json: &str| format!("Nostr {}", encoding.encode(json.as_bytes()));
+                assert_eq!(parse(&header(token.json())).unwrap().id, token.id);
+                assert!(parse(&header(&token.json().replace('?', "!"))).is_none());
+            }
+        }
+    }
+}

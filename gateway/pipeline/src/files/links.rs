@@ -77,3 +77,56 @@ pub(crate) fn links_loopback(event: &Event) -> bool {
         }
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use nostr_gateway_protocol::test_events::Author;
+
+    use super::*;
+
+    fn hash(number: u8) -> String {
+        hex::encode(&[number; 32])
+    }
+
+    fn link(number: u8) -> String {
+        format!("https://a.example/{}", hash(number))
+    }
+
+    fn note(content: &str) -> Event {
+        Author::new(1).sign(1, 1, &[], content)
+    }
+
+    #[test]
+    fn a_link_names_a_file_if_it_ends_in_the_hash() {
+        for (text, is_named) in [
+            ("see http://a.example/HASH now", true),
+            ("https://a.example/HASH.jpg?from=a/b", true),
+            ("![cat](https://a.example/HASH.jpg)", true),
+            (r#"<img src="https://a.example/HASH"/>"#, true),
+            ("HASH.jpg", false),
+            ("https://a.example/HASH0", false),
+            ("https://a.example/HASH/small.jpg", false),
+        ] {
+            let named = named_by(&note(&text.replace("HASH", &hash(1))));
+            assert_eq!(named.contains(&[1; 32]), is_named, "{text}");
+        }
+    }
+
+    #[test]
+    fn tags_name_files_except_in_deletions_reposts_and_reports() {
+        let imeta = ["imeta", &format!("x {}", hash(1)), &format!("url {}", link(2))];
+        let tags = [&imeta[..], &["x", &hash(3)], &["e", &hash(4)]];
+        let named = |kind| named_by(&Author::new(1).sign(1, kind, &tags, ""));
+        assert_eq!(named(1), BTreeSet::from([[1; 32], [2; 32], [3; 32]]));
+        for kind in [5, 6, 16, 1_984] {
+            assert!(named(kind).is_empty(), "{kind}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_32_different_hashes_count() {
+        let links = Vec::from_iter((0..40).flat_map(|n| [link(n), link(n)]));
+        let expected = BTreeSet::from_iter((0..32).map(|n| [n; 32]));
+        assert_eq!(named_by(&note(&links.join(" "))), expected);
+    }
+}

@@ -36,7 +36,8 @@ pub const ALL: &[(&str, &[&str])] = &[
 /// The content of [`RECORD`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The package's value for each name in [`ALL`], or null. [`mark`] removes a name, which then always differs.
+    /// The package's value for each name in [`ALL`], which is null if its manifest has none. A name without an entry is
+    /// the operator's choice, whatever its value.
     pub values: BTreeMap<String, Value>,
     /// The hashes of a program's files, by path.
     pub files: BTreeMap<String, String>,
@@ -59,8 +60,9 @@ impl Record {
         }
     }
 
-    /// Stands in for a missing record. All values count as choices, and so does a key that the scope lacks.
+    /// Stands in for a missing record, so that every value in the manifest counts as a choice.
     pub fn unknown() -> Self {
+        // The keys of `applies_to` get no entry, because the operator may have deleted one to widen the scope.
         let outside_scope = ALL.iter().filter(|(_, path)| path[0] != "applies_to");
         let values = outside_scope.map(|(name, _)| ((*name).to_owned(), Value::Null)).collect();
         Self { values, files: BTreeMap::new(), config: None }
@@ -72,7 +74,7 @@ impl Record {
     }
 
     /// Whether this file is as the package has brought it.
-    pub fn has_file(&self, folder: &Path, path: &Path) -> bool {
+    pub fn is_unmodified(&self, folder: &Path, path: &Path) -> bool {
         let Some(packaged) = self.files.get(&*path.to_string_lossy()) else { return false };
         fs::read(folder.join(path)).is_ok_and(|bytes| hash(&bytes) == *packaged)
     }
@@ -95,4 +97,22 @@ pub fn mark(folder: &Path, names: &[&str]) -> io::Result<()> {
         files::give_to_owner_of(folder, draft)?;
         Ok(file)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_marked_choice_no_longer_counts_as_the_value_of_the_package() {
+        let folder = tempfile::tempdir().unwrap();
+        let record = Record::new("order = 5\n[limits]\ntime_ms = 20", &[]);
+        assert_eq!(record.values["order"], 5);
+        fs::write(folder.path().join(RECORD), serde_json::to_vec(&record).unwrap()).unwrap();
+        mark(folder.path(), &["order"]).unwrap();
+        let values = Record::read(folder.path()).unwrap().values;
+        assert_eq!(values.get("order"), None);
+        assert_eq!(values["time_ms"], 20);
+        assert_eq!(values["topics"], Value::Null);
+    }
 }

@@ -59,3 +59,53 @@ impl Names {
         bytes
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::TopicName;
+
+    fn admin() -> SigningKey {
+        SigningKey::from_bytes(&[1; 32])
+    }
+
+    fn topic(name: &str) -> Topic {
+        Topic { admin: admin().verifying_key().to_bytes(), name: TopicName::new(name).unwrap() }
+    }
+
+    fn one_name(id: &str, name: &str) -> BTreeMap<String, String> {
+        [(id.to_owned(), name.to_owned())].into()
+    }
+
+    fn signed(key: &SigningKey, version: u64, signer: &str) -> Names {
+        Names::sign(&topic("den"), key, version, signer.to_owned(), one_name("01", "ann"))
+    }
+
+    #[test]
+    fn the_highest_version_wins_and_then_the_highest_signer() {
+        let current = signed(&admin(), 2, "bb");
+        for (version, signer, wins) in
+            [(3, "aa", true), (2, "cc", true), (2, "aa", false), (1, "cc", false)]
+        {
+            let names = signed(&admin(), version, signer);
+            assert_eq!(names.replace(&current, &topic("den")), wins, "{version} {signer}");
+        }
+    }
+
+    #[test]
+    fn names_count_only_as_the_admin_signed_them_for_this_topic() {
+        let names = signed(&admin(), 1, "aa");
+        assert!(names.replace(&Names::default(), &topic("den")));
+        assert!(!names.replace(&Names::default(), &topic("attic")));
+        for forged in [
+            signed(&SigningKey::from_bytes(&[2; 32]), 1, "aa"),
+            Names { signer: "bb".to_owned(), ..names.clone() },
+            Names { names: one_name("01", "bob"), ..names.clone() },
+            // The same characters, split at another place.
+            Names { names: one_name("01a", "nn"), ..names.clone() },
+            Names { signature: String::new(), ..names },
+        ] {
+            assert!(!forged.replace(&Names::default(), &topic("den")), "{forged:?}");
+        }
+    }
+}

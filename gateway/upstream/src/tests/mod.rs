@@ -17,6 +17,7 @@ mod misbehaving_relays;
 mod outbox;
 mod paused_time;
 mod publish;
+mod quota;
 mod real_relays;
 #[path = "../../../../tests/src/realistic_events.rs"]
 mod realistic_events;

@@ -163,3 +163,53 @@ impl Members {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer() -> EndpointId {
+        iroh::SecretKey::from_bytes(&[1; 32]).public()
+    }
+
+    /// A table in which the peer has answered this version.
+    fn answered(version: u64) -> MemberTable {
+        let mut table = MemberTable::new(Instant::now());
+        table.add(peer(), Instant::now()).unwrap().answered = version;
+        table
+    }
+
+    fn as_neighbor() -> MemberTable {
+        let mut table = answered(1);
+        table.update(&[peer()], 1, Instant::now());
+        table
+    }
+
+    /// Plans with the tables of the topics `a` and `b`.
+    fn plan(tables: [MemberTable; 2]) -> Session {
+        let topics = ["a", "b"].map(|name| TopicName::new(name).unwrap());
+        Session::plan(peer(), &topics.into_iter().zip(tables).collect(), Wanted::default())
+    }
+
+    #[test]
+    fn a_session_covers_only_the_topics_of_its_member() {
+        let session = plan([MemberTable::new(Instant::now()), as_neighbor()]);
+        assert_eq!(Vec::from_iter(session.passes), [(TopicName::new("b").unwrap(), 1)]);
+    }
+
+    #[test]
+    fn a_session_continues_after_the_oldest_answer_that_counts() {
+        assert_eq!(plan([answered(5), answered(3)]).since, Some(3));
+        assert_eq!(plan([answered(5), as_neighbor()]).since, Some(5));
+        assert_eq!(plan([as_neighbor(), as_neighbor()]).since, None);
+        for (requested, since) in [(3, 3), (4, 0)] {
+            let mut table = answered(3);
+            table.request(requested);
+            assert_eq!(
+                plan([answered(5), table]).since,
+                Some(since),
+                "`topic sync` at {requested}"
+            );
+        }
+    }
+}

@@ -78,3 +78,36 @@ impl Received {
         updates
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn profile(author: u64, created_at: u64) -> Header {
+        Header { id: 1, author, kind: 0, created_at, identifier: Some(String::new()) }
+    }
+
+    fn update(author: u64, created_at: u64) -> Update {
+        profile(author, created_at).as_version().unwrap()
+    }
+
+    #[test]
+    fn an_older_copy_matches_the_highest_update_of_its_subject() {
+        let mut received = Received::default();
+        received.remember(&[update(1, 20), update(1, 30), update(1, 25)]);
+        assert_eq!(received.matching(&[profile(1, 10)]), [update(1, 30)]);
+        assert_eq!(received.matching(&[profile(1, 30), profile(1, 31), profile(2, 10)]), []);
+    }
+
+    #[test]
+    fn earlier_updates_are_dropped_beyond_100_000() {
+        let mut received = Received::default();
+        let copies = [profile(0, 10), profile(100_000, 10)];
+        for author in 0..100_000 {
+            received.remember(&[update(author, 20)]);
+        }
+        assert_eq!(received.matching(&copies), [update(0, 20)]);
+        received.remember(&[update(100_000, 20)]);
+        assert_eq!(received.matching(&copies), [update(100_000, 20)]);
+    }
+}

@@ -245,4 +245,19 @@ mod tests {
         );
         assert_eq!([sent("one.co.uk", 3), sent("two.co.uk", 3)], [20, 20]);
     }
+
+    #[test]
+    fn a_granted_host_is_normalized_and_keeps_its_port() {
+        for (text, expected) in [
+            ("Example.ORG:80", Some("example.org:80")),
+            ("example.org:8080", Some("example.org:8080")),
+            ("[2001:DB8:0::1]:80", Some("[2001:db8::1]:80")),
+            ("example.org:65536", None),
+            ("example.org/path", None),
+            ("example.org?query", None),
+            ("example.org,example.net", None),
+        ] {
+            assert_eq!(normal_host(text).as_deref(), expected, "{text}");
+        }
+    }
 }

@@ -191,3 +191,36 @@ impl AccountCache for Cache {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio_rustls::rustls::{RootCertStore, crypto::ring};
+
+    use super::*;
+
+    /// With other names, an upgrade would lose the account and order a new certificate.
+    #[test]
+    fn files_keep_their_released_names() {
+        let client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        let cache = Cache {
+            folder: "acme".into(),
+            domains: vec!["a.example".to_owned(), "b.example".to_owned()],
+            directory: "https://acme.example/directory".to_owned(),
+            client: Arc::new(client),
+            health: TlsHealth::default(),
+            written: Arc::default(),
+            not_before: 0,
+        };
+        for (file, name) in [
+            (Saved::Account, "cached_account_Ss7NHAS4PWRjIN4SM45cPpPiVeCP282NhcpTb2l9Wv4"),
+            (Saved::Certificate, "cached_cert_uMA25IJcS2RCgEwFoOzTg9ho6RiebCg9Y0mabSw5SaM"),
+            (Saved::Orders, "orders_uMA25IJcS2RCgEwFoOzTg9ho6RiebCg9Y0mabSw5SaM"),
+        ] {
+            assert_eq!(cache.path(file), cache.folder.join(name));
+        }
+    }
+}

@@ -98,3 +98,21 @@ async fn a_plugin_releases_only_its_own_refusals_that_it_asks_for() {
     }
     bench.store.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_selects_refusals_by_id_and_by_inclusive_times() {
+    let mut bench = Bench::with(&[]).await;
+    let now = unix_now();
+    let notes = [1, 2, 3, 4, 5].map(|at| Author::new(1).verified(at, 1, &[], ""));
+    for note in &notes {
+        bench.refuse(note, Rejected, "p").await;
+    }
+    let by_id = format!(r#"{{"ids":["{}"]}}"#, notes[4].id);
+    for (filter, released) in [(r#"{"since":2,"until":3}"#, vec![2, 3]), (&by_id, vec![2, 3, 5])] {
+        let filter = Some(Filter::parse(filter).unwrap());
+        let request = RetryRequest { plugin: "p".to_owned(), filter };
+        bench.store.memory.budgets.retries().request(request);
+        assert_eq!(bench.released_at(now), released);
+    }
+    bench.store.close().await;
+}

@@ -29,7 +29,7 @@ const RARE_ROUNDS_AFTER: Duration = Duration::from_secs(300);
 const BACKOFF_AFTER: Duration = Duration::from_secs(120);
 pub const MAX_DELAY: Duration = Duration::from_secs(600);
 
-/// With neighbors, rounds for saved peers are this fraction of the time without a change apart, up to the maximum.
+/// After a minute without a change, saved peers are asked about every four seconds.
 const SAVED_PEERS_DIVISOR: u32 = 16;
 const MAX_SAVED_PEERS_DELAY: Duration = Duration::from_secs(300);
 
@@ -61,15 +61,10 @@ pub fn backed_off_delay(neighbors: usize, unchanged_for: Duration) -> Duration {
     }
 }
 
-/// Like [`backed_off_delay`], but also grows while there are a few neighbors. A small topic always has only a few,
-/// and its other saved peers may have left it for good.
-pub fn saved_peers_delay(neighbors: usize, unchanged_for: Duration) -> Duration {
-    let delay = backed_off_delay(neighbors, unchanged_for);
-    if (1..LOW_NEIGHBORS).contains(&neighbors) {
-        delay.max(unchanged_for / SAVED_PEERS_DIVISOR).min(MAX_SAVED_PEERS_DELAY)
-    } else {
-        delay
-    }
+/// The least time between two rounds that ask saved peers. It grows also while there are neighbors, because a small
+/// topic always has only a few, and its other saved peers may have left it for good.
+pub fn saved_peers_delay(unchanged_for: Duration) -> Duration {
+    (unchanged_for / SAVED_PEERS_DIVISOR).min(MAX_SAVED_PEERS_DELAY)
 }
 
 /// What decides whether a round reads and writes the DHT.
@@ -198,13 +193,9 @@ mod tests {
 
     #[test]
     fn saved_peers_are_asked_less_and_less_often() {
-        let delays = |neighbors| {
-            [60, 1_600, 86_400].map(|unchanged_s| {
-                saved_peers_delay(neighbors, Duration::from_secs(unchanged_s)).as_secs()
-            })
-        };
-        assert_eq!(delays(0), [1, 371, 600]);
-        assert_eq!(delays(1), [15, 100, 300]);
+        let delay_ms =
+            |unchanged_s| saved_peers_delay(Duration::from_secs(unchanged_s)).as_millis();
+        assert_eq!([0, 60, 1_600, 86_400].map(delay_ms), [0, 3_750, 100_000, 300_000]);
     }
 
     /// The status of one member of a swarm in which all members are neighbors.

@@ -50,9 +50,13 @@ impl SavedPeerMethod {
         let mut unanswered = UnansweredJoins::default();
         let limit = Duration::from_millis(self.config.timeout_ms);
         let mut asking = JoinAttempts::new(DiscoveryMethod::Remembered, limit);
+        let mut asked_at: Option<Instant> = None;
         loop {
+            let delay = rounds::saved_peers_delay(state.search.unchanged_for());
+            let is_due = asked_at.is_none_or(|at| at.elapsed() >= delay);
             let neighbors = state.neighbors();
-            if state.live_neighbors().len() < rounds::LOW_NEIGHBORS {
+            if is_due && state.live_neighbors().len() < rounds::LOW_NEIGHBORS {
+                asked_at = Some(Instant::now());
                 let mut due = remembered.candidates();
                 due.retain(|peer| !neighbors.contains(peer));
                 // An empty list is reported only once.
@@ -67,7 +71,7 @@ impl SavedPeerMethod {
                 let failed = unanswered.take_failed(&neighbors, Instant::now());
                 remembered.record_failures(failed).await;
             }
-            let next = wait_for_next_round(state, rounds::saved_peers_delay, self.config.jitter_ms);
+            let next = wait_for_next_round(state, rounds::backed_off_delay, self.config.jitter_ms);
             asking.wait_recording(state, next).await;
         }
     }

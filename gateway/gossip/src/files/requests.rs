@@ -78,6 +78,10 @@ impl FileTransfers {
             }
         };
         let connection = connect_shared(&self.shared_dial(peer), is_open, dial).await;
+        if matches!(connection, Err(DialError::GossipOnly)) {
+            // An older version has refused the protocol. It is not absent, so gossip must not wait to dial it.
+            self.stack.connection_tracker().backoff.connected(&peer);
+        }
         connection
             .map_err(|_| io::Error::other("the member is unreachable, or its version has no files"))
     }

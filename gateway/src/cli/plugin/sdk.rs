@@ -46,6 +46,7 @@ const SOURCES: &[(&str, &str)] = files!(
     "src/testing/running.rs",
     "src/testing/store.rs",
     "src/testing/tests.rs",
+    "src/testing/work.rs",
     "src/tests.rs",
     "src/text.rs",
     "src/topics.rs",

@@ -1,4 +1,4 @@
-//! Writes the log of a running gateway through a bounded queue, so that a paused console blocks only its thread.
+//! Writes the log of a running gateway through a bounded queue, so that a paused console cannot block the gateway.
 //!
 //! When the queue is full, lines are dropped, and a later line says how many.
 
@@ -56,8 +56,8 @@ pub fn dropped() -> u64 {
 pub fn finish() {
     let worker = WORKER.lock().take();
     let (done, is_done) = mpsc::sync_channel::<()>(0);
-    // Dropping the worker flushes the queue. It has its own thread, because with a full queue it prints a message,
-    // which would block too.
+    // Dropping the worker flushes the queue. If the queue is full, that prints a message, which blocks on a paused
+    // console. So another thread drops the worker.
     let _ = tasks::thread("log", move || {
         drop(worker);
         drop(done);

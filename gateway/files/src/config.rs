@@ -11,8 +11,8 @@ section! {
         max_file_bytes: u64 = 50_000_000, Number(0, MAX_BYTES);
         /// Bytes for the files of other members. Those of the oldest notes are removed first, and fetched on demand.
         others_bytes: u64 = 2_000_000_000, Number(0, MAX_BYTES);
-        /// Bytes for the files that are never removed: uploads, and those of owners' and clients' notes. Beyond it,
-        /// uploads are refused. Guests together get half.
+        /// Bytes for the files that are never evicted: uploads, and the files of notes that an owner wrote or a client
+        /// published here. Beyond it, uploads are refused. All guests together may use half of it.
         uploads_bytes: u64 = 10_000_000_000, Number(0, MAX_BYTES);
     }
 }

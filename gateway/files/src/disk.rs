@@ -1,4 +1,7 @@
 //! The folder with the files. A file gets its hash as its name only when it is whole, verified and synced.
+//!
+//! A client may ask for a file for which the limits have no room. That file is fetched as a loan: it stays readable
+//! until later loans replace it, or the gateway restarts.
 
 use std::{
     collections::VecDeque,
@@ -19,13 +22,13 @@ use tokio::{
 
 use crate::FileError;
 
-/// A transfer must bring a chunk in this time.
 pub const CHUNK_BYTES: usize = 64 << 10;
+/// A transfer must bring a chunk in this time.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Broken-off downloads that are kept to resume them, and for how long.
 const MAX_PARTIAL: usize = 8;
 const MAX_PARTIAL_AGE: Duration = Duration::from_secs(86_400);
-/// Files for which there is no room, and which clients have asked for. A video is read in many requests.
+/// Several loans are kept, because a video is read in many requests.
 const MAX_LOANS: usize = 8;
 /// A long flush would hold up the commits of events on the same disk.
 const FLUSH_BYTES: u64 = 2 << 20;
@@ -184,7 +187,8 @@ impl Disk {
         Ok(tasks::blocking(create).await??.into_temp_path())
     }
 
-    /// Each topic has its own, because bytes from one topic must not complete a delivery in another.
+    /// Where a download is written. Each topic has its own file, because bytes from one topic must not complete a
+    /// delivery in another.
     pub fn partial_path(&self, TopicFile { topic, hash }: &TopicFile) -> PathBuf {
         self.folders.partial.join(format!(
             "{}-{}",
@@ -207,13 +211,13 @@ impl Disk {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         loop {
             chunk.clear();
-            let read = timeout(
-                CHUNK_TIMEOUT,
-                (&mut source).take(CHUNK_BYTES as u64).read_to_end(&mut chunk),
-            )
-            .await;
+            let mut next = (&mut source).take(CHUNK_BYTES as u64);
+            let read = timeout(CHUNK_TIMEOUT, next.read_to_end(&mut chunk)).await;
+            // Also after a failure, so that a later attempt can resume at the file's end.
             file.flush().await?;
-            if read.unwrap_or_else(|late| Err(late.into())).map_err(FileError::Transfer)? == 0 {
+            let read = read.unwrap_or_else(|late| Err(late.into()));
+            let length = read.map_err(FileError::Transfer)?;
+            if length == 0 {
                 return Ok(max - source.limit());
             }
             if store.room() < CHUNK_BYTES as u64 {

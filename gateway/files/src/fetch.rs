@@ -31,7 +31,8 @@ const MAX_TRANSFERS: usize = 2;
 pub const MAX_QUERIES: usize = 16;
 /// For new neighbors, and the ends of pauses and reconciliations.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A reconciliation may bring newer notes, so the files of older ones wait for its end. But one can stall.
+/// How long the files of older notes wait for a reconciliation, which may bring newer notes. The wait is limited,
+/// because a reconciliation can stall.
 const MAX_HISTORY_WAIT: Duration = Duration::from_secs(60);
 const MAX_FRESH_AGE_S: u64 = 10;
 
@@ -83,7 +84,7 @@ impl Fetcher {
         for topic in services.private.names() {
             let now = services.peers.members(&topic, MemberScope::Neighbors);
             let before = self.neighbors.entry(topic.clone()).or_default();
-            // The query in flight does not ask a new neighbor, so that one counts only afterwards.
+            // The query in flight does not ask a new neighbor, so new neighbors are recorded only after it ends.
             if self.query.is_some() {
                 before.retain(|peer| now.contains(peer));
                 continue;
@@ -120,7 +121,8 @@ impl Fetcher {
             let cost = cost(offer.size);
             match catalog.check_room(&file.hash, rank, self.reserved + cost) {
                 Ok(()) => catalog.wanted.start(&file),
-                // It may fit if a transfer fails, or is for the other limit.
+                // Wait for the transfers in flight. The file may still fit, because a transfer may fail, or count
+                // against a different limit (`uploads_bytes` or `others_bytes`).
                 Err(_) if !self.transfers.is_empty() => return,
                 Err(obstacle) => {
                     catalog.wanted.park(&file, obstacle);
@@ -153,7 +155,8 @@ impl Fetcher {
 }
 
 impl Files {
-    /// Asks members about files, until each has a source and a keeper that is still a member.
+    /// Asks members about files, until each has a source and a keeper: a current member that never evicts the file.
+    /// The search for keepers ends early when all neighbors have responded.
     pub(crate) async fn ask(&self, Batch { topic, hashes, scope }: &Batch) -> Vec<Option<Offer>> {
         let peers = &self.services.peers;
         let rule = self.rule();
@@ -174,7 +177,8 @@ impl Files {
                 }
             }
             unanswered_neighbors -= usize::from(neighbors.contains(&peer));
-            // Members that are offline take seconds to fail, which is not worth the search for a keeper.
+            // Once all neighbors have responded, an offer without a keeper is enough. The other members may be
+            // offline, and then take seconds to fail.
             let is_enough = |offer: &Offer| {
                 unanswered_neighbors == 0
                     || rule.reason_of_copy(topic, offer.keeper) == Reason::Copy
@@ -214,7 +218,7 @@ impl Files {
                 catalog.wanted.offer(&file, rank, offer);
             }
         }
-        // After a failure they stay orphans, and the members are asked again.
+        // If saving the keepers fails, their files stay orphans, and the members are asked again.
         if !keepers.is_empty() && self.services.store.change_files(keepers).await.is_ok() {
             let _ = self.settle_files(&hashes).await;
         }

@@ -7,7 +7,8 @@
 //! 4. There, [`fetch`] asks for its size, and starts a [`transfer`] if it will be kept. It enters the topic there, too.
 //! 5. When the rule finds no reason for the file any more, [`maintenance`] deletes it.
 //!
-//! The store has the facts about files, and the disk has their bytes. Having the bytes gives no right.
+//! The store has the facts about files, and the disk has their bytes. That a file is on the disk gives no client or
+//! member the right to read it.
 
 pub mod blossom;
 mod catalog;

@@ -28,7 +28,8 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Accepts connections until `tasks` are stopped. Unlike iroh's router, it outlives a panic of one of them.
+    /// Accepts connections until `tasks` are stopped. Unlike iroh's router, this loop continues when the task of one
+    /// connection panics.
     pub async fn accept(self, tasks: Tasks) {
         let endpoint = self.stack.endpoint();
         while let Some(Some(incoming)) = tasks.token().run_until_cancelled(endpoint.accept()).await

@@ -78,10 +78,12 @@ section! {
         interval_s: u64 = 60, Number(1, 86_400);
         /// Bytes of events per minute exchanged with one other gateway, for each direction.
         max_bytes_per_minute: u64 = 268_435_456, Number(1_048_576, MAX_BYTES);
-        /// Ask neighbors and further members for followed authors, and neighbors for deletions, new versions and
-        /// what local clients miss. They learn the owners and their follows; neighbors also what is looked up.
+        /// Ask neighbors for deletions, new versions and the events that local clients miss. Also ask them, and further
+        /// members, for the events of followed authors. Both learn your owners and their follows. Neighbors also learn
+        /// what your clients look up.
         ask_neighbors: bool = true, Switch;
-        /// Answer such queries from all joined public topics, and tell members this gateway's neighbors.
+        /// Answer the queries of other gateways with events from all joined public topics. Also tell the members of a
+        /// topic which neighbors this gateway has there.
         answer_neighbors: bool = true, Switch;
         /// Seconds for which the admin's signature on a private topic's members is valid; 0 for ever. After
         /// that, events are sent only while two other members confirm it. Unless this is set, topics that

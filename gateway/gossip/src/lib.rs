@@ -23,6 +23,13 @@
 //! A [`private`] topic encrypts its messages, and has a swarm and a discovery for each epoch that it reads.
 //! [`query`] asks neighbors for events that no topic delivers, and [`inbox`] delivers an event to one gateway.
 //! `docs/spec/protocol.md` has the wire formats.
+//!
+//! [`TopicLauncher`]: topics::launcher::TopicLauncher
+//! [`LogPublisher`]: broadcast::publisher::LogPublisher
+//! [`Ingest`]: nostr_gateway_pipeline::Ingest
+//! [`SyncServer`]: fetch::SyncServer
+//! [`PeerReputation`]: fetch::reputation::PeerReputation
+//! [`SyncContext::initiate`]: sync::SyncContext::initiate
 
 mod accept;
 mod broadcast;

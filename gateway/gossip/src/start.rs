@@ -42,7 +42,7 @@ const MAX_EXTRA_BYTES: usize = 1_024;
 
 /// Configuration and services for [`Gossip::start`].
 pub struct StartGossip<'a> {
-    /// `sync.max_roster_age_s` is no default, so it also applies to the topics of earlier releases.
+    /// Whether the operator has set `sync.max_roster_age_s`. If so, it also applies to the topics of earlier releases.
     pub is_roster_age_set: bool,
     pub endpoint: &'a EndpointConfig,
     pub discovery: &'a DiscoveryConfig,

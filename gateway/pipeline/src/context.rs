@@ -26,8 +26,8 @@ impl ByReference {
 /// Why a version for which [`is_outdated`] holds is not sent.
 pub const OUTDATED: &str = "a relay has delivered a newer version";
 
-/// Whether a relay has delivered a newer version of this event. That copy is local, so it has not replaced a
-/// public one, but its author no longer wants the older one spread.
+/// Whether a relay has delivered a newer version of this public event. The newer version is local, so it has not
+/// replaced the event. But the author no longer wants the event spread.
 pub async fn is_outdated(reader: &dyn EventReader, event: &Event) -> Result<bool, StoreError> {
     let Some(identifier) = event.identifier() else { return Ok(false) };
     let address = Address { kind: event.kind, author: event.pubkey, identifier: identifier.into() };
@@ -54,7 +54,7 @@ pub struct Referenced {
 }
 
 impl Referenced {
-    /// Whether it is public, and in one of these topics. An empty list stands for any place.
+    /// Whether it is public, and in one of these topics. With an empty list, being public is enough.
     pub fn is_public_in(&self, topics: &[TopicName]) -> bool {
         let is_in_one = topics.iter().any(|topic| self.placement.topics.contains(topic));
         self.is_public() && (topics.is_empty() || is_in_one)

@@ -62,7 +62,7 @@ pub trait HttpClient: Send + Sync + 'static {
 /// Parses an `http://` or `https://` URL.
 ///
 /// # Errors
-/// For any other text. It is not repeated, because it may contain a password.
+/// For any other text, or a URL with credentials. The error does not quote the text, which may contain a password.
 pub fn parse_url(text: &str) -> Result<Url, HttpError> {
     let is_plain = |url: &Url| {
         matches!(url.scheme(), "http" | "https")

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use crate::{EventReader, LogEntry, Seq, StoreError};
 
 const PAGE: usize = 500;
-/// Entries of this time share a batch. It is short, so that they are still in memory.
+/// How long to wait for more entries to join a batch. Short, so that the entries are still in memory afterwards.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 

@@ -171,11 +171,12 @@ metrics! {
     healthy: Gauge = "healthy";
     /// Entries in the list of problems
     problems: Family<ProblemLabels, Gauge> = "problems";
-    /// When the last event was stored, other than direct messages and in private topics; 0 for never. Survives
-    /// restarts and crashes
+    /// When the last event was stored, or 0 for never. Ignores direct messages and events of private topics.
+    /// Survives restarts and crashes
     last_event: Family<OriginLabels, Gauge> = "last_event_timestamp_seconds";
-    /// Events from all sources. Outcomes: joined is a stored event that entered another topic, passed is
-    /// ephemeral, shadowed is dropped but reported as accepted. The reason is empty unless they were refused
+    /// Events from all sources, by outcome. `joined`: an event that was already stored entered another topic.
+    /// `passed`: an ephemeral event was accepted. `shadowed`: an event was dropped, but reported as accepted. The
+    /// label `reason` is empty unless the outcome is `refused`
     events: Family<EventLabels, Counter> = "events";
     /// Failed writes to the store
     store_failures: Counter = "store_failures";
@@ -195,11 +196,11 @@ metrics! {
     wal_bytes: Gauge = "wal_bytes";
     /// Size of the search index
     search_bytes: Gauge = "search_bytes";
-    /// Log entries processed by the search index
+    /// Entries of the store's event log that the search index has processed
     search_indexed: Counter = "search_indexed";
-    /// Log entries not yet processed by the search index
+    /// Entries of the store's event log that the search index has not processed yet
     search_lag_entries: Gauge = "search_lag_entries";
-    /// Age of the oldest log entry not yet processed by the search index
+    /// Age of the oldest entry of the store's event log that the search index has not processed yet
     search_lag_seconds: Gauge<f64, AtomicU64> = "search_lag_seconds";
     /// Open client connections
     connections: Gauge = "connections";
@@ -213,7 +214,8 @@ metrics! {
     neighbors: Family<TopicLabels, Gauge> = "neighbors";
     /// 1 for the state that a topic is in, 0 for the others
     topic_state: Family<PhaseLabels, Gauge> = "topic_state";
-    /// 1 while a private topic sends nothing, because its members are not confirmed
+    /// 1 while a private topic sends nothing, because this gateway may have missed a member's removal. Check
+    /// `topic members`, and run `topic confirm`
     topic_paused: Family<TopicLabels, Gauge> = "topic_paused";
     /// Gossip frames broadcast by topic
     frames_sent: Family<TopicLabels, Counter> = "frames_sent";
@@ -241,18 +243,19 @@ metrics! {
     discovery_step_last: Family<MethodLabels, Gauge> = "discovery_step_last_timestamp_seconds";
     /// New neighbors, by how they were found
     neighbors_found: Family<FoundByLabels, Counter> = "neighbors_found";
-    /// Fetches of announced events from peers
+    /// Fetches of announced events from peers, and peers' requests to this gateway, by result
     fetches: Family<CauseLabels, Counter> = "fetches";
-    /// Synchronizations with peers by result. Completed ones are led if this gateway started them, and followed
-    /// if the peer did
+    /// Synchronizations with peers by result. A completed one counts as `led` if this gateway started it, and
+    /// as `followed` if the peer did
     syncs: Family<CauseLabels, Counter> = "syncs";
     /// Synchronization messages exchanged with peers
     sync_rounds: Counter = "sync_rounds";
     /// Bytes of synchronization messages (ids), and of events fetched and served
     sync_bytes: Family<CauseLabels, Counter> = "sync_bytes";
-    /// Events fetched after synchronization, offered to peers, and discarded there
+    /// Events in synchronizations: `fetched` from a peer, `offered` to a peer, or `gone there` if this gateway
+    /// requested an event that the peer had discarded
     sync_events: Family<CauseLabels, Counter> = "sync_events";
-    /// Protocol violations on direct streams. Peers that repeat them are banned for ten minutes
+    /// Protocol violations by peers, outside gossip. Peers that repeat them are banned for ten minutes
     violations: Family<CauseLabels, Counter> = "lies";
     /// Log lines that were dropped because the console was blocked
     log_lines_dropped: Counter = "log_lines_dropped";
@@ -262,9 +265,10 @@ metrics! {
     upstream_connects: Counter = "upstream_connects";
     /// Events that the relays of a stream sent, by outcome
     upstream_received: Family<StreamOutcomeLabels, Counter> = "upstream_received";
-    /// Events to be sent to the relays of a stream: taken, known there, or the reason for dropping them
+    /// Events to be sent to the relays of a stream, by outcome. `taken`: the relay accepted the event. `known`: the
+    /// relay already had it, or a newer version. The other outcomes say why the event was dropped
     upstream_sent: Family<StreamOutcomeLabels, Counter> = "upstream_sent";
-    /// Log entries not yet processed for the slowest relay of a stream
+    /// Entries of the store's event log that a stream has not yet sent or skipped, for its slowest relay
     upstream_waiting: Family<StreamLabels, Gauge> = "upstream_waiting";
     /// How long the oldest event pending for a relay of a stream has waited
     upstream_lag_seconds: Family<StreamLabels, Gauge> = "upstream_lag_seconds";
@@ -272,7 +276,7 @@ metrics! {
     upstream_connected: Family<StreamLabels, Gauge> = "upstream_connected";
     /// Connected relays of a stream that refuse its requests, or all its events
     upstream_refusing: Family<StreamLabels, Gauge> = "upstream_refusing";
-    /// Plugin calls by verdict. Only plugins that are programs can be busy
+    /// Plugin calls by verdict. `busy` occurs only for plugins that are programs
     plugin_calls: Family<PluginLabels, Counter> = "plugin_calls";
     /// Plugin calls that trapped or exceeded a limit
     plugin_traps: Family<PluginIdLabels, Counter> = "plugin_traps";

@@ -1,4 +1,4 @@
-//! Has refused events fetched again when the cause of their refusal has ended.
+//! Schedules another fetch of refused events when the cause of their refusal has ended.
 //!
 //! The store records a refused event as discarded, so that it is not fetched again and again. Ending that is called
 //! releasing it. [`Retries`] connects the parts: plugins request retries, the store releases the events, and gossip
@@ -62,7 +62,7 @@ impl Released {
 #[derive(Debug, PartialEq, Eq)]
 pub struct RetryRequest {
     pub plugin: String,
-    /// Only its ids, authors and times count. `None` for the events on which the plugin failed.
+    /// Selects the events, by ids, authors and times only. `None` selects the events on which the plugin failed.
     pub filter: Option<Filter>,
 }
 
@@ -153,7 +153,7 @@ impl Retries {
         }
     }
 
-    /// Changes when events may be stored that peers were told are discarded here.
+    /// A counter that changes when this gateway may now store events that it has reported to peers as discarded.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }

@@ -110,7 +110,7 @@ impl Header {
     /// The subjects that include this event.
     pub fn subjects(&self) -> impl Iterator<Item = Subject> {
         let events = match self.kind {
-            // It must outlive the events that it removes.
+            // A request to vanish never becomes obsolete, because it must outlive the events that it removes.
             kinds::VANISH => [None, None, None],
             // A deletion request cannot be deleted (NIP-09).
             kinds::DELETION => [None, None, Some(Events::All)],
@@ -141,7 +141,7 @@ pub struct UpdateScope {
     pub topics: Vec<TopicName>,
     /// The topics that the neighbor reconciles with this gateway.
     pub shared: Vec<TopicName>,
-    /// The `created_at` from which on it reconciles them.
+    /// The neighbor reconciles the events in `shared` that have this `created_at` or a later one.
     pub since: u64,
 }
 

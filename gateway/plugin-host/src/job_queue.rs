@@ -15,8 +15,8 @@ use crate::{sanitize::one_line, shadow_waits::ShadowWaits};
 const MAX_JOBS: usize = 4_000;
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
-/// Rate-limited jobs run again at a random time, within this time multiplied by the number of queued jobs. They then
-/// come back about as fast as the limit allows requests, and not all at once.
+/// A rate-limited job gets a random extra delay of up to this value times the number of queued jobs. The jobs then
+/// run again about as fast as the limit allows HTTP requests, and not all at once.
 const SPREAD_PER_JOB: Duration = Duration::from_millis(500);
 const MAX_SPREAD: Duration = Duration::from_secs(120);
 
@@ -45,7 +45,7 @@ struct Job {
     /// The time of its next run. `None` while it runs, unless it was queued again.
     due: Option<Instant>,
     is_running: bool,
-    /// The backoff grows with this time, and not with the runs, because each new event starts one.
+    /// The backoff grows with the time since then, not with the number of runs, because each new event starts a run.
     undecided_since: Option<Instant>,
 }
 
@@ -104,7 +104,7 @@ impl JobQueue {
         Ok(name.clone())
     }
 
-    /// Waits until [`Self::take`] succeeds. Cancel safe, and for one caller.
+    /// Waits until [`Self::take`] succeeds. Cancel safe. Only one task may wait at a time.
     pub async fn next(&self) -> String {
         loop {
             match self.take() {

@@ -23,7 +23,7 @@ use crate::package::manifest::{OriginKind, Way};
 /// The time in which a job usually ends.
 pub const JOB_TIME: Duration = Duration::from_secs(60);
 
-/// For failures, output and verdicts each, so that a flood of one leaves the others.
+/// Applies to failures, output and verdicts separately, so that a flood of one type does not evict the other types.
 const MAX_ENTRIES: usize = 1_000;
 const MAX_BYTES: usize = 2 << 20;
 

@@ -75,7 +75,7 @@ impl Want {
     }
 }
 
-/// Whether events of this kind are posts. Lists and requests name other events without answering them.
+/// Whether events of this kind are posts. Lists and deletion requests name other events without answering them.
 pub const fn has_context(kind: u16) -> bool {
     !kinds::is_list_or_profile(kind)
         && !kinds::is_confidential(kind)
@@ -103,7 +103,8 @@ pub fn answered(event: &Event) -> BTreeSet<Reference> {
     if ANSWER_KINDS.contains(&event.kind) { tagged_targets(event) } else { BTreeSet::new() }
 }
 
-/// The events that an answer of any kind names. Of too many, the marked, first and last ones count (NIP-10).
+/// The events that an answer of any kind names. Above [`MAX_TARGETS`] tags, keeps those marked `root` or `reply`
+/// (NIP-10), and the first and last of the others.
 pub fn tagged_targets(event: &Event) -> BTreeSet<Reference> {
     let mut tags = Vec::new();
     for tag in &event.tags {

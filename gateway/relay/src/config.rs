@@ -211,8 +211,8 @@ section! {
         /// Events per minute and address; 0 is unlimited.
         events_per_minute_per_ip: u32 = 3_000, Number(0, 10_000_000);
         /// A client may send this many seconds' worth of messages and bytes at once. Each rate of bytes times
-        /// this must be at least `relay.max_message_bytes`. While that has its default, 1 MiB or more only
-        /// causes a warning.
+        /// this must be at least `relay.max_message_bytes`. If that setting has its default, a smaller
+        /// product causes only a warning, as long as it is at least 1 MiB.
         // The largest rate (100 million) times 40 still fits the token buckets.
         burst_s: u32 = 10, Number(1, 40);
     }

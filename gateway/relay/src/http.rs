@@ -200,7 +200,7 @@ fn upgrade(
         Err(why) => return bad_upgrade(why),
     };
     let is_own_page = rights.is_own_page();
-    let RequestRights { is_trusted_client, signed_out, identity } = rights;
+    let RequestRights { is_trusted_client, page_session: signed_out, identity } = rights;
     let trusted = is_own_page || is_trusted_client;
     let subprotocol = relay.page.as_ref().and_then(|page| page.subprotocol(request.headers()));
     // Other web pages are limited like remote clients, even on this machine.

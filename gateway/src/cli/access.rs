@@ -9,9 +9,9 @@ use crate::commands::access::{AccessConfirm, AccessList};
 pub enum AccessCommand {
     /// List owners, admins, listed keys, members, guests, readers, sites and the grants of plugins
     List(Output),
-    /// Let the owners, guests, readers and sites that a restore has brought back read private topics
+    /// After a restore, let the backup's owners, guests, readers and sites read private topics
     ///
-    /// Check the list first: a backup may have some that were removed later.
+    /// Check `access list` first: the backup may include people or sites that you removed later.
     Confirm(Output),
 }
 

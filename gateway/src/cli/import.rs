@@ -54,8 +54,8 @@ pub struct ImportArgs {
     /// Store the events without adding them to a public topic
     #[arg(long, conflicts_with = "topics")]
     pub no_topics: bool,
-    /// Count new events of strangers and known authors for their budgets, instead of keeping them.
-    /// Use it after a restore
+    /// Apply the budgets to new events of strangers and known authors. Without this flag, no budget evicts
+    /// imported events. Use it after a restore
     #[arg(long)]
     pub budget: bool,
     /// Continue the interrupted import of this file

@@ -133,7 +133,7 @@ enum Command {
     Where(Printed<Where>),
     /// List the events that wait, with what ends each wait, and the deliveries that have failed
     Waiting(Output),
-    /// Add a stored event to a topic, even a private or a local one
+    /// Add a stored event to a topic, even if the event is private or local
     ///
     /// In a public topic, everyone can read it, and this cannot be undone. With or without a running gateway.
     Share(Printed<Share>),
@@ -241,8 +241,8 @@ enum Command {
     /// Applies expiration, [[retention]] and storage.max_bytes of this command's configuration, so --config
     /// and environment variables try limits that are not in force yet. With or without a running gateway.
     ///
-    /// An event counts for the first of these that removes it. Sizes are those of the events' JSON. The
-    /// result for storage.max_bytes is an estimate; the others are exact.
+    /// An event is counted once, under the first limit that would remove it. Sizes are those of the events' JSON.
+    /// The result for storage.max_bytes is an estimate; the others are exact.
     Retention(retention::RetentionArgs),
     /// Synchronize with a relay once
     ///
@@ -347,7 +347,7 @@ pub struct Overrides {
     #[arg(long, value_name = "ADDR")]
     pub admin: Option<String>,
     /// Join this topic instead of those in topics.join. Repeatable. Topics joined with `topic join` stay
-    /// joined. Also replaces topics.default, unless that is set
+    /// joined. If topics.default is not set, these topics also become the default
     #[arg(long = "topic", value_name = "NAME")]
     pub topics: Vec<String>,
     /// Copy the events of this relay into topics.default, e.g. wss://relay.example.org. Repeatable; each adds

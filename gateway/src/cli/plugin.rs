@@ -47,13 +47,13 @@ pub enum PluginCommand {
     /// Install a plugin
     ///
     /// Compiles and starts it first and shows the capabilities it needs. log, config, clock, facts and jobs
-    /// are always allowed; allow others with --grant. Among them are queries (check what clients read), downloads
-    /// (URLs that you set), http or http:HOST (send requests), and private-data (see private events despite
-    /// http). Programs are not sandboxed and start only with --grant program.
+    /// are always allowed; allow others with --grant. These need a grant, for example: queries (check what clients
+    /// read), downloads (URLs that you set), http or http:HOST (send requests), and private-data (see private
+    /// events despite http). Programs are not sandboxed and start only with --grant program.
     Add(versions::AddArgs),
     /// Bring shipped plugins up to date, with your settings and choices
     Update {
-        /// [default: all that are outdated]
+        /// The plugin's id [default: all that are outdated]
         id: Option<String>,
         #[command(flatten)]
         output: Output,

@@ -64,7 +64,7 @@ pub enum TopicCommand {
     Members(Printed<TopicMembers>),
     /// Remove a member from a private topic at once
     Remove(Printed<TopicRemove>),
-    /// Go on with the members shown, in a private topic that has paused
+    /// Resume a paused private topic, accepting the members that `topic members` shows
     Confirm(Printed<TopicConfirm>),
     /// Let a guest, or a web client on this machine, use a private topic, at once and after every restart
     ///

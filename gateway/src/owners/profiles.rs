@@ -1,6 +1,7 @@
 //! Adds an author's public profile and relay list to the topics that their client posts in.
 //!
-//! Clients publish a profile once, perhaps before a topic was joined. Its members would then see notes without a name.
+//! Clients publish a profile once, perhaps before a topic was joined. The topic's members would then see notes without
+//! the author's name.
 
 use std::{collections::BTreeSet, sync::Arc};
 

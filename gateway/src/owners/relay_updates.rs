@@ -1,4 +1,4 @@
-//! Keeps the relays up to date that the outbox sends to.
+//! Sends owners' later changes to the relays that the outbox delivers to.
 //!
 //! - An owner's deletion or new version is queued for the relays that got the earlier event.
 //! - After a new relay list, undelivered events are queued for its relays.

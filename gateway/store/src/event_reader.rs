@@ -19,8 +19,6 @@ use tokio::sync::watch;
 
 use crate::{Store, query, read, read::reader_pool::TimeSlice};
 
-// `tests` imports these with `super::*`.
-
 impl EventReader for Store {
     fn head(&self) -> watch::Receiver<Seq> {
         self.recent_log.head()

@@ -14,8 +14,6 @@ use nostr_gateway_sys::clock::unix_now;
 
 use crate::{Store, discarded, read, write, write::queue::WriteCommand};
 
-// `tests` imports these with `super::*`.
-
 impl EventWriter for Store {
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
         if self.retention_filter.refuses(event, topics, self.owners(), unix_now) {

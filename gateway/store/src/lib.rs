@@ -23,6 +23,17 @@
 //! The writer and the readers use rusqlite, because a query through sqlx costs ten times as much. sqlx runs
 //! the migrations and the rare reads of small [`tables`]. Both link the same SQLite (libsqlite3-sys), so they
 //! must be updated together.
+//!
+//! [`EventReader::head`]: nostr_gateway_pipeline::EventReader::head
+//! [`EventReader::log_after`]: nostr_gateway_pipeline::EventReader::log_after
+//! [`EventReader::scan`]: nostr_gateway_pipeline::EventReader::scan
+//! [`EventWriter::presence`]: nostr_gateway_pipeline::EventWriter::presence
+//! [`EventWriter::write`]: nostr_gateway_pipeline::EventWriter::write
+//! [`LogEntry`]: nostr_gateway_pipeline::LogEntry
+//! [`Scan`]: nostr_gateway_pipeline::Scan
+//! [`Viewer`]: nostr_gateway_pipeline::Viewer
+//! [`Write`]: nostr_gateway_pipeline::Write
+//! [`Write::done`]: nostr_gateway_pipeline::Write::done
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests read and damage files"))]
 
@@ -65,6 +76,7 @@ mod start;
 mod stream_retries;
 mod tables;
 mod tag_keys;
+mod topic_members;
 mod totals;
 mod versions;
 pub mod waiting;

@@ -20,7 +20,7 @@ pub(crate) struct Version {
     pub is_older: bool,
 }
 
-/// The higher one is newer. Within a second, that is the lower id (NIP-01).
+/// Orders versions: the higher rank is newer. With equal `created_at`, the lower id ranks higher (NIP-01).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     created_at: i64,

@@ -292,7 +292,8 @@ section! {
         down_events_per_s: u32 = 0, Number(0, 1_000_000);
         /// Events per second that are sent to each relay; 0 is unlimited.
         up_events_per_s: u32 = 0, Number(0, 1_000_000);
-        /// Bytes of context per day, with all indexes: from all relays, and to each; 0 is unlimited.
+        /// Bytes of context per day, with all indexes; 0 is unlimited. The limit applies to what all relays together
+        /// deliver, and separately to what is sent to each relay.
         context_bytes_per_day: u64 = 250_000_000, Number(0, MAX_BYTES);
         /// Bytes per day for finding events that reached a relay late, and answers to older notes; 0 is
         /// unlimited.

@@ -71,7 +71,8 @@ impl DailyQuota {
         let day = unix_now() / DAY_S;
         let before = *self.used.lock();
         if before.day != day || before.unsaved > self.max / UNSAVED_SHARE {
-            // They count as saved already, so that a concurrent call neither misses them nor saves them again.
+            // Moves the unsaved bytes to `saved` before the write, so that a concurrent call neither misses them nor
+            // saves them again.
             let bytes = {
                 let mut used = self.used.lock();
                 used.saved += used.unsaved;

@@ -34,7 +34,7 @@ struct Nip05 {
     exempts_admitted: bool,
     refresh_s: u64,
     grace_s: u64,
-    /// Apart, so that requests by new keys cannot displace those of verified authors.
+    /// Separate from `other_receipts`, so that zap requests by new keys cannot displace those of verified authors.
     verified_receipts: ReceiptLimit,
     other_receipts: ReceiptLimit,
 }
@@ -91,8 +91,8 @@ impl Background for Nip05 {
 }
 
 impl Nip05 {
-    /// Fails while a domain that the operator has chosen is down, so that the gateway lists a problem. Strangers
-    /// choose the others.
+    /// Fails while a domain in `domains` is down, so that the gateway lists a problem. Outages of other domains are
+    /// not reported, because strangers choose those domains.
     fn require_own_domains(&self) -> Result<(), String> {
         match self.domains.iter().find(|domain| outages::has_begun(domain)) {
             Some(domain) => Err(format!("{domain} does not answer, so no new name is verified")),
@@ -148,7 +148,8 @@ impl Nip05 {
             return self.evaluate_unchecked(pubkey);
         }
         Claim::save(pubkey, name.as_deref().unwrap_or_default(), name.as_ref().err().copied());
-        // Spares earlier events the rest of their backoff.
+        // Queues the jobs of the events that wait for this profile, so that they need not wait until their backoff
+        // ends.
         for source in Source::ALL {
             if ProfileWait::of(pubkey, source).has_begun() {
                 let _ = jobs::queue(&Job { pubkey, name: None, source }.to_string());

@@ -42,7 +42,8 @@ pub fn of(profile: &Event) -> Result<String, Cause> {
     }
 }
 
-/// Also takes the escape of half an emoji, which JavaScript writes when it cuts a text. It becomes another character.
+/// Parses JSON, and tolerates a lone surrogate escape, which JavaScript writes when it cuts a text within an emoji.
+/// The surrogate is replaced by another character.
 fn parse_json(text: &str) -> Value {
     let without_surrogates = || text.replace("\\ud", "\\u0").replace("\\uD", "\\u0");
     serde_json::from_str(text)

@@ -31,7 +31,7 @@ impl Verified {
     }
 }
 
-/// The name that an author has claimed last. Unless it has failed, its profile is waiting.
+/// The name in an author's last evaluated profile. Unless `failure` is set, that profile waits for the name's check.
 #[derive(Deserialize, Serialize)]
 pub struct Claim {
     pubkey: String,
@@ -77,7 +77,7 @@ impl ProfileWait {
     /// Returns whether the wait has timed out. The first call starts it.
     pub fn is_over(&self) -> bool {
         let since = kv::get_json(&self.key).unwrap_or_else(now);
-        // It outlasts the longest pause between two runs of a job.
+        // The entry's TTL is longer than the longest backoff between two runs of a job.
         let _ = kv::set_json(&self.key, &since, Some(self.timeout_s + 3 * RETRY_INTERVAL_S));
         now() >= since + self.timeout_s
     }

@@ -17,7 +17,7 @@ pub fn values<'a>(event: &'a Event, name: &'a str) -> impl DoubleEndedIterator<I
     })
 }
 
-/// Returns whether a text is an event id or a public key. Any other makes a whole filter invalid.
+/// Returns whether a text is an event id or a public key. Any other text in their place makes a filter invalid.
 pub fn is_id(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

@@ -118,8 +118,8 @@ fn token_len(text: &str) -> usize {
     text.bytes().position(is_end).unwrap_or(text.len())
 }
 
-/// Measures the rest of a link. It ends with ASCII, because Chinese or Japanese may follow without a space. Only
-/// its host may have other Latin letters, like `ü`.
+/// Measures the rest of a link. The link ends before the first non-ASCII character, because Chinese or Japanese may
+/// follow without a space. As an exception, the host may have Latin letters like `ü`.
 fn link_len(text: &str) -> usize {
     let is_in_host = |letter: char| {
         letter.is_ascii_alphanumeric()

@@ -7,10 +7,11 @@ const MAX_WORDS: usize = 64;
 const MIN_WORDS: usize = 4;
 const MIN_WORDS_WITH_LINK: usize = 2;
 const ANCHORS: usize = 3;
-/// Many people write the same short text, so that counts only with the same link.
+/// Texts with fewer letters are copies only if they have the same link, because many people write the same short text.
 const MIN_LETTERS: usize = 40;
 const MIN_LETTERS_WITH_LINK: usize = 6;
-/// A short text beside a much longer invoice or identifier is a caption. What matters differs each time.
+/// A text of up to this many letters beside a much longer invoice or identifier is a caption. It gets no fingerprint,
+/// because the real content, the invoice or identifier, differs each time.
 const MAX_CAPTION_LETTERS: usize = 70;
 const MIN_SHARED_PERCENT: usize = 80;
 const MIN_GRID_SQUARES: usize = 10;

@@ -32,7 +32,7 @@ pub fn set(key: &str, value: Option<Repetition>) {
         let old = entries(saved.as_deref().unwrap_or_default());
         new.extend(old.iter().filter(|entry| !entry.starts_with(&tag)).flatten());
         new.truncate(MAX_ENTRIES * ENTRY_BYTES);
-        // Only a change by another instance is worth a further attempt, and no error is.
+        // Retries only if another instance has changed the slot, and not after an error.
         let result = kv::compare_and_set(&slot, saved.as_deref(), &new, None);
         if !matches!(result, Ok(false)) {
             return;

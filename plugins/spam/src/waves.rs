@@ -17,8 +17,9 @@ const MAX_CREDIT: u8 = 16;
 /// The first byte of a saved wave. Earlier versions of the plugin began with the credit, which is lower.
 const FORMAT: u8 = 0x80;
 
-/// History arrives newest first, so the original of a wave may come last. But so does each older copy. Only one
-/// that is this much older than all others counts as the original, and only this many of a wave.
+/// History arrives newest first, so the original of a wave may come last. But each copy is then the oldest so far. A
+/// post is therefore treated as the original only if it is this much older than all others. Once a wave has
+/// `MAX_COPIES` copies, that happens at most `MAX_LATE_ORIGINALS` times.
 const MIN_ORIGINAL_LEAD_S: u32 = 60;
 const MAX_LATE_ORIGINALS: u8 = 3;
 
@@ -99,8 +100,8 @@ impl Wave {
         self
     }
 
-    /// Returns the position of the copy that makes room for a post. A second one to the same person goes early,
-    /// because it would displace another addressee.
+    /// Returns the position of the copy to drop for a new post. An author's repeated copy to the same person is
+    /// dropped early, because keeping it would displace a copy to another addressee.
     fn least_telling_copy(&self, post: &Post) -> usize {
         let is_distant = |copy: &Post| copy.created_at.abs_diff(post.created_at) > WINDOW_S;
         let is_repeated = |at: &usize| {
@@ -188,7 +189,7 @@ fn update(
             Some(wave) if wave.credit > 1 => (Wave { credit: wave.credit - 1, ..wave }, None),
             _ => (seed.clone().with(post), None),
         };
-        // With a lowered quota, the slots that exist keep working.
+        // An error is ignored, so that the existing slots keep working when a lowered `kv` quota allows no new ones.
         if kv::compare_and_set(slot, saved.as_deref(), &new.encode(), None).unwrap_or(true) {
             return old;
         }

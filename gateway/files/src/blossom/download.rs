@@ -28,7 +28,8 @@ use super::{
 };
 use crate::{Files, disk::CHUNK_BYTES};
 
-/// A browser's player loads the file again, and has the right to do so only in the gateway's origin. Scripts stay off.
+/// A browser's media player requests the file a second time. That request is permitted only from the gateway's origin,
+/// hence `allow-same-origin`. Scripts stay off.
 const PLAYER_POLICY: &str = "sandbox allow-same-origin; default-src 'none'; media-src 'self'";
 
 /// The bytes that the `Range` header asks for. An empty range cannot be satisfied. `None` means the whole file, with
@@ -109,7 +110,8 @@ impl Files {
         topics.retain(|named| rights.topics.contains(&named.topic));
         let mut may_read = topics.iter().any(|named| named.has_entered);
         if !may_read {
-            // Clients show an upload before its note is sent. That right ends when the note is deleted or hidden.
+            // An uploader may read its file, because clients show an upload before its note is sent. That right ends
+            // when the note is deleted or hidden.
             may_read = self.facts(hash).await?.uploads.iter().any(|upload| {
                 let is_own = rights.is_trusted || Some(upload.uploader) == key;
                 let awaits_note = upload.claims > 0;
@@ -159,7 +161,8 @@ impl Files {
         Ok(rights)
     }
 
-    /// Verifies a file unless a range skips its beginning. So a player's many requests read it whole only once.
+    /// Opens a file, and verifies its hash unless the requested range starts after the first byte. A media player
+    /// sends many range requests, and each verification reads the entire file.
     async fn open_for(&self, hash: &FileHash, request: &Parts) -> Option<File> {
         let file = self.open_unverified(hash).await?;
         let size = file.metadata().await.ok()?.len();

@@ -223,7 +223,8 @@ impl Files {
         }
     }
 
-    /// Ends the claims of an uploader. A file that it has posted ends only with its notes.
+    /// Withdraws a key's uploads of a file that still await a note. Fails if the key has posted the file: then the
+    /// note must be deleted instead.
     pub(super) async fn withdraw(
         &self,
         hash: FileHash,

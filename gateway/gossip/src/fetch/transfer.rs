@@ -1,6 +1,6 @@
 //! Transfers events from a peer into the pipeline: throttles, requests, charges the bytes, and submits.
 //!
-//! Announcements, reconciliations and queries all fetch this way. Each has its own schedule, which claims the ids.
+//! Announcements, reconciliations and queries all fetch this way. They decide which ids to request from which peer.
 
 use std::{collections::HashSet, io, pin::Pin, time::Duration};
 
@@ -45,7 +45,7 @@ pub struct Transfer<'a, T> {
     peer: EndpointId,
     response: BoxStream<'static, Result<ResponseItem, WireError>>,
     timer: Pin<Box<Sleep>>,
-    /// The events in the pipeline. The caller awaits the rest, however the response ends.
+    /// The events that the pipeline has not decided yet. The caller must await them after the response, also if it failed.
     pub submissions: FuturesUnordered<BoxFuture<'a, T>>,
     /// Requested ids that were neither sent nor reported as discarded.
     pub unsent: HashSet<EventId>,
@@ -88,8 +88,8 @@ impl<'a, T> Transfer<'a, T> {
         self.timer.deadline()
     }
 
-    /// Counts bytes against the peer's quota. A request that does not wait for the quota counts only while some is
-    /// left. Otherwise its debt could stop reconciliation, which does wait, for hours.
+    /// Counts bytes against the peer's quota. A request that does not wait for the quota is charged only until the quota
+    /// is used up. Without this rule, it could run up a debt that makes reconciliation wait for hours.
     fn charge(&self, bytes: usize) {
         let Self { reputation, peer, .. } = *self;
         if self.options.waits_for_quota
@@ -108,7 +108,7 @@ impl<'a, T> Transfer<'a, T> {
         loop {
             let may_read = self.submissions.len() < self.options.max_in_pipeline;
             let item = tokio::select! {
-                // Outcomes before events, so that no more is read after the budget is used up.
+                // Outcomes come first, so that the caller can stop reading as soon as the pipeline refuses more.
                 biased;
                 () = &mut self.timer => return Err(WireError::Io(io::ErrorKind::TimedOut.into())),
                 Some(result) = self.submissions.next() => return Ok(Progress::Decided(result)),
@@ -128,6 +128,7 @@ impl<'a, T> Transfer<'a, T> {
                 ResponseItem::Skipped(size) => {
                     self.charge(size);
                     if !self.options.skips_oversized {
+                        // The request has named the largest size.
                         return Err(WireError::NotAsked);
                     }
                 }

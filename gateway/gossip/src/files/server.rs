@@ -1,7 +1,8 @@
 //! Sends files to the members that request them.
 //!
 //! A request is one stream: the topic's handshake, the file's hash, and an offset. The answer is the file's size, and
-//! its bytes from that offset on. Every failure resets the stream with the same code, so that it reveals nothing.
+//! its bytes from that offset on. Every failed transfer resets the stream with the same code, so that the code reveals
+//! nothing.
 
 use std::io::{self, ErrorKind, SeekFrom};
 
@@ -79,8 +80,10 @@ impl FileTransfers {
         timeout(STEP_TIMEOUT, receive.read_exact(&mut hash)).await?.map_err(io::Error::other)?;
         let offset = timeout(STEP_TIMEOUT, receive.read_u64()).await??;
         if hash == holdings::QUERY {
-            // A failure only ends the stream, because a reset is the answer of an older version.
-            if let Err(error) = self.answer_query(&topic, peer, offset, send, receive).await {
+            let hash_count = offset;
+            // Finish the stream even after a failure. The requester would take a reset as the sign of an older
+            // release.
+            if let Err(error) = self.answer_query(&topic, peer, hash_count, send, receive).await {
                 tracing::debug!(%error, peer = %peer.fmt_short(), "holdings not sent");
             }
             return send.finish().map_err(io::Error::other);

@@ -1,6 +1,7 @@
 //! Connects to peers, as often as [`DialBackoff`](super::dial_backoff::DialBackoff) allows.
 //!
-//! Gossip, requests and file transfers all dial here, so they share what is known about absent peers.
+//! Gossip, reconciliation and file transfers dial here, so they share what is known about absent peers. Members
+//! beyond the neighbors, inboxes and the directory are dialed directly, once for each task that their callers schedule.
 
 use std::time::Duration;
 

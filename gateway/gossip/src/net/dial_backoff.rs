@@ -17,12 +17,13 @@ use tokio::{
 const ABSENT_AFTER: Duration = Duration::from_secs(12);
 /// After this long it is gone, and waits in a slower queue.
 const GONE_AFTER: Duration = Duration::from_secs(8 * 60);
-/// The time between two turns in each queue, however many peers wait in it.
+/// The time between two turns in each queue.
 const ABSENT_INTERVAL: Duration = Duration::from_millis(2_500);
 const GONE_INTERVAL: Duration = Duration::from_secs(30);
 /// A peer waits for at most this many turns of others.
 const MAX_TURNS_AHEAD: u32 = 15;
-/// A peer gets one dial of full length in this time, because looking up a new address can take longer.
+/// An absent peer gets one dial of full length in this time, because looking up a new address can take longer than a
+/// short dial.
 const FULL_DIAL_INTERVAL: Duration = Duration::from_secs(30 * 60);
 /// Beyond this, the peer that was dialed least recently is forgotten.
 const MAX_PEERS: usize = 1_024;
@@ -44,7 +45,7 @@ impl DialBackoff {
         self.resumed.notified()
     }
 
-    /// Records a connection, whichever side has opened it.
+    /// Records that a peer has answered, or has dialed us.
     pub fn connected(&self, peer: &EndpointId) {
         if self.schedule.lock().connected(peer, Instant::now()) {
             self.resumed.notify_waiters();

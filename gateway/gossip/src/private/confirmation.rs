@@ -15,8 +15,8 @@ use nostr_gateway_sys::clock::unix_now;
 
 use super::{PrivateTopic, PrivateTopicError, member, removals::ChangeSource};
 
-/// Other members that must have the same roster for it to count after it has expired. One is not enough,
-/// because it may be the one that was excluded since.
+/// How many other members must have the same roster for it to stay in use after it has expired. A single member is not
+/// enough, because that member may have been excluded since.
 const CONFIRMATIONS: usize = 2;
 /// The admin renews a roster after this time at the latest, whatever its own setting is.
 const RENEW_AFTER_S: u64 = 12 * 3_600;
@@ -171,7 +171,7 @@ impl PrivateTopic {
     /// must not send them to a member that has been excluded since.
     fn is_recent(&self) -> bool {
         let now = unix_now();
-        // In both directions, so that a wrong clock cannot extend the time by more than this.
+        // Future times are limited too, so that a wrong clock extends the validity by at most `max_roster_age_s`.
         let is_recent = |at: u64| now.abs_diff(at) < self.max_roster_age_s;
         let epochs = self.epochs.load();
         let Some(roster) = epochs.roster() else { return true };

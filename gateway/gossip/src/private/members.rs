@@ -70,8 +70,8 @@ pub struct Removal {
     pub uninformed: Vec<String>,
 }
 
-/// The endpoint ids of the members of a saved topic, with the names that the admin has given them. None if it was
-/// left.
+/// The endpoint ids of the members of a saved topic, with the names that the admin has given them. Empty if this
+/// gateway has left the topic.
 pub fn saved_members(saved: &SavedPrivateTopic) -> Vec<(String, Option<String>)> {
     if saved.is_left {
         return Vec::new();

@@ -16,7 +16,7 @@ use crate::{TopicError, net::identity};
 /// The data that a restore has set aside.
 pub struct PreviousTopics<'t> {
     pub topics: &'t [SavedPrivateTopic],
-    /// Only if they have the identity of the backup.
+    /// The previous secrets, if they have the same endpoint id as those of the backup.
     pub secrets: Option<Arc<dyn SecretStore>>,
     /// The backup was made from this data. Otherwise the gateway has run elsewhere since, and may have heard more.
     pub is_later_state: bool,
@@ -69,7 +69,8 @@ pub async fn after_restore(
     Ok(unconfirmed)
 }
 
-/// Keeps what was set `aside` about topics that the gateway is not in now, because it has their removals.
+/// Saves the topics in `aside` that the gateway is not in now as left topics, because their state records which
+/// members were removed.
 /// `is_public` tells whether a name belongs to a joined public topic.
 ///
 /// # Errors
@@ -93,7 +94,8 @@ pub async fn keep_left_topics(
     Ok(())
 }
 
-/// Pairs each topic of the backup with its previous state. Then follow the later topics whose names are free.
+/// Pairs each topic of the backup with its state before the restore. Then appends the topics that are only in `aside`,
+/// unless the backup uses their name.
 fn pairs<'t>(
     restored: &'t [SavedPrivateTopic],
     aside: &'t [SavedPrivateTopic],

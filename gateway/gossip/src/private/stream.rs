@@ -1,4 +1,4 @@
-//! What the three exchanges on a direct stream share: the handshake, the introduction and the recovery.
+//! Common code of the three exchanges on a QUIC stream between members: handshake, introduction and recovery.
 
 use std::time::Duration;
 

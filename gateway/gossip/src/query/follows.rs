@@ -40,7 +40,7 @@ pub(super) struct Asked {
     version: u64,
     /// `None` until it has a list.
     authors: Option<BTreeSet<PublicKey>>,
-    /// The batch of the [`IndirectPass`] that is being listed.
+    /// The batch of the [`IndirectPass`](super::indirect::IndirectPass) that is being listed.
     once: Vec<PublicKey>,
 }
 

@@ -75,7 +75,8 @@ pub(super) async fn run(requester: &Requester) {
             () = sleep(USER_CHECK_INTERVAL) => continue,
             release = releases.recv() => release.ok(),
         };
-        // After a lag, any author may have been released. The sender lives as long as the pipeline.
+        // `None` means that this receiver has lagged, so any author may have been released. The channel cannot be
+        // closed, because its sender lives as long as the pipeline.
         let is_released = |key: &PublicKey| release.as_ref().is_none_or(|r| r.has_author(key));
         requester.wanted.send_if_modified(|wanted| wanted.set(&keys, is_released));
     }

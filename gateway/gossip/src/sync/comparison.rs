@@ -40,7 +40,7 @@ pub struct Comparison {
     /// Those of `missing_here` that a neighbor would not send, because they are too large or have expired.
     pub unsent: HashSet<EventId>,
     pub missing_there: HashSet<EventId>,
-    /// Missing on one side, but outside the span of time that this side fetches.
+    /// Missing on one side, which does not fetch events of that time.
     pub outside_window: HashSet<EventId>,
     /// How many of this gateway's events the most complete neighbor lacks. `None` if that is unknown.
     pub fewest_lacked: Option<usize>,

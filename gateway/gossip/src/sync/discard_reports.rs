@@ -9,8 +9,8 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub struct AllDiscards {
     pub gone: HashMap<EndpointId, PeerDiscards>,
-    /// The generation of each peer, which is the first half of the state that it sends. The peer changes it when it
-    /// may store discarded events after all, which ends its reports.
+    /// The generation of each peer, which is the first half of the state that it sends. The peer changes its
+    /// generation when it may store discarded events after all. Its earlier reports are then dropped.
     pub generations: HashMap<EndpointId, [u8; 8]>,
 }
 

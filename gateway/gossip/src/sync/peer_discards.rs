@@ -50,7 +50,7 @@ impl TopicSyncState {
             .or_insert_with(|| PeerDiscards { since: now, ids: BTreeSet::new() });
         discards.ids.extend(gone.iter().map(|(at, id)| (part, *at, *id)));
         while discards.ids.len() > max {
-            // Ordinary events are forgotten before requests and profiles.
+            // Ordinary events are dropped first, before profiles and requests to delete or to vanish.
             let rest = (TopicPart::Rest, 0, EventId([0; 32]))..;
             let oldest = discards.ids.range(rest).next().or_else(|| discards.ids.first()).copied();
             let Some(oldest) = oldest else { break };

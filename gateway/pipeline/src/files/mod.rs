@@ -69,7 +69,8 @@ pub trait FilePeers: Send + Sync + 'static {
     /// Whether a reconciliation is in flight, which may bring further notes.
     fn is_reconciling(&self, topic: &TopicName) -> bool;
 
-    /// A member's copies, in the order of `hashes`. Fails within seconds if it is unreachable or too old.
+    /// A member's copies, in the order of `hashes`. Fails within seconds if the member is unreachable, or its release
+    /// is too old.
     fn holdings<'a>(
         &'a self,
         peer: PeerId,

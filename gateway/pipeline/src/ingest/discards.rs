@@ -40,6 +40,7 @@ impl Ingest {
 
     /// `None` if the event should be fetched again.
     fn discard_reason(&self, event: &Event, cause: Cause, prefix: Prefix) -> Option<DiscardReason> {
+        // Among the refusals by limits and retention, this prefix marks those for age.
         let is_too_old = prefix == Prefix::Restricted;
         let is_stranger = self.budgets.class_of(&event.pubkey) == Class::Stranger;
         match cause {

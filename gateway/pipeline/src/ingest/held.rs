@@ -63,7 +63,7 @@ impl Ingest {
         reason: Reason,
     ) -> Result<(), StoreError> {
         let origin = Origin::of_log_name(&held.origin);
-        // Before the deletion, so that a crash cannot lose the event.
+        // Record the retry before deleting the event, so that a crash in between cannot lose the event.
         if matches!(origin, Origin::Upstream { .. }) {
             let retries = self.budgets().retries();
             let waited = held.received_at..unix_now();
@@ -87,7 +87,7 @@ impl Ingest {
         Ok(())
     }
 
-    /// Submits a held event with its saved placement. It stays in the queue if that fails for a passing reason.
+    /// Submits a held event with its saved placement. It stays in the queue if that fails for a temporary reason.
     async fn store_held(
         &self,
         queue: &dyn ReviewQueue,

@@ -67,9 +67,10 @@ impl BudgetMetrics {
         Self {
             bytes: gauges(
                 "budget_bytes",
-                "Estimated size of the stored events of a budget. The pool is the budget's name: remote for \
-                 clients on other machines, existing for what peers delivered to version 0.1.0. The topic is \
-                 empty unless a joined topic has its own budget",
+                "Estimated size of the stored events of a budget. The label `pool` names the budget. \
+                `remote` has strangers' events from clients on other machines, and `existing` has those that \
+                peers delivered while this gateway ran version 0.1.0. The label `topic` is empty unless a joined \
+                topic has its own budget",
             ),
             max_bytes: gauges(
                 "budget_max_bytes",

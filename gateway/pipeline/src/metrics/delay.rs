@@ -67,14 +67,15 @@ impl TopicDelays {
             Family::new_with_constructor(|| Histogram::new(BUCKETS));
         registry.register_with_unit(
             "topic_delay",
-            "Time from created_at until an event of a public topic is stored here. The path is live for gossip, \
-             and sync for what gossip missed. It includes the error of the author's clock, and any time in a \
-             signer or behind a bridge. created_at has whole seconds, so subtract 0.5 from the mean",
+            "Time from created_at until an event of a public topic is stored here. The path is `live` for gossip, \
+            and `sync` for what gossip missed. The time includes the error of the author's clock, and any wait in a \
+            signer or behind a bridge. created_at has whole seconds, so subtract 0.5 from the mean",
             Unit::Seconds,
             delays.clone(),
         );
-        let help = "Events of a public topic without a delay: over ten minutes old, or dated in the future. \
-                    Many in the future suggest that this machine's clock is behind";
+        let help = "Events of a public topic whose delay was not measured, because they were over ten minutes \
+        old (`old`) or dated in the future (`future`). A high count of `future` suggests that this \
+        machine's clock is behind";
         Self { delays, skipped: register(registry, "topic_delay_skipped", help) }
     }
 

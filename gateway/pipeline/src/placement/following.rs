@@ -15,7 +15,8 @@ impl Placing<'_> {
         self.allowed(self.routing.joined_among(topics.filter(|topic| self.may_follow_into(topic))))
     }
 
-    /// No budget applies in a private topic, so an event from outside enters only in place of another one.
+    /// Whether the event may follow its targets into this topic. No budget applies in a private topic, so an event
+    /// from outside that topic enters only if it deletes or replaces an event that is stored there.
     pub(super) fn may_follow_into(&self, topic: &TopicName) -> bool {
         !self.routing.private.contains(topic)
             || self.way.origin == Origin::Import
@@ -38,7 +39,8 @@ impl Placing<'_> {
     /// Whether it is a deletion request that reaches its targets by following them, so that it needs no routing.
     pub(super) fn is_resolved(&self) -> bool {
         use LocalReason::{CachingClient, Fetched, Localhost, Old};
-        // Copies of such a target may be in any topic, so a client's request is routed like a new event.
+        // A target that is in no joined topic may still have copies in any topic. A client's deletion request for it
+        // is therefore routed like a new event.
         let is_elsewhere = |target: &Placement| {
             let may_have_copies = matches!(
                 target.audience,
@@ -54,8 +56,8 @@ impl Placing<'_> {
             && !self.related.affected.iter().any(is_elsewhere)
     }
 
-    /// Places a relay's request that no stream selects. It only follows its targets. Without any, it stays here
-    /// until one of them appears.
+    /// Places a request to delete or to vanish that came from a relay, and that no stream selects. It enters only the
+    /// topics of its targets. If no target is known, it stays at this gateway until one appears.
     pub(super) fn as_copied_request(&self) -> Placement {
         let mut topics = self.followed_topics();
         if self.related.affected.iter().any(|target| target.audience == Audience::Public) {
@@ -69,7 +71,7 @@ impl Placing<'_> {
         Placement::private(topics)
     }
 
-    /// Places a stored event in the topic that has delivered what it makes obsolete.
+    /// Places a stored request or newer version in the topic that has delivered the deleted or superseded event.
     pub(super) fn as_successor(&self) -> Placement {
         let topics = self.allowed(self.way.topics.clone());
         match &self.related.present {

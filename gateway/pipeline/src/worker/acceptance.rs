@@ -23,7 +23,7 @@ pub(super) fn accept(mut deciding: PendingDecision, effects: Effects, shared: &S
                 shared.moderation.refusal(&deciding.event).unwrap_or(Reason::blocked("banned"));
             return deciding.answer(Answer::refuse_silently(Cause::Ban, reason));
         }
-        // The store refuses it, and must not record it as discarded in these topics.
+        // The store will refuse the event. Clear its topics, so that it is not recorded as discarded in them.
         Some(Obstacle::Deleted) => deciding.placed.placement.topics.clear(),
     }
     // The store also refuses a superseded version, and records it as discarded in its topics. Members of a topic
@@ -68,7 +68,8 @@ fn forward_or_discard(deciding: &mut PendingDecision, shared: &Shared) {
     if !enters_own_topic {
         *forward = None;
         if event.kind == kinds::DELETION && !matches!(way.target, Target::Found(_)) {
-            // The request is stored outside this topic, whose members would offer it again and again.
+            // The deletion request is stored, but not in the topic that delivered it. Record it as discarded there, or
+            // the members would offer it again and again.
             shared.discard(event, way, DiscardReason::Refused, None);
         }
     } else if !has_versions && let Some(forward) = forward.take() {
@@ -93,7 +94,7 @@ fn deliver(deciding: PendingDecision, shared: &Shared) {
 }
 
 /// Takes an event of a private topic out of the budgets, also if a public topic has delivered it before.
-/// The copies of a stream stay in them, and so does what outsiders write.
+/// Events that an `[[upstream]]` only copies, such as context, stay in the budgets. So do the events of outsiders.
 fn exempt_private_from_budgets(deciding: &mut PendingDecision, shared: &Shared) {
     let PendingDecision { event, way, related, placed, account, .. } = deciding;
     if way.origin.viewer().is_some_and(Viewer::is_outsider) {

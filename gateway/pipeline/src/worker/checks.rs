@@ -37,8 +37,8 @@ pub(super) fn check(
     } else {
         stored_presence(&event, way, account, shared).map_err(read_failure)?
     };
-    // Most gossip traffic ends here. The command `share` goes on, because the event may still be private from
-    // a time when its topic was.
+    // Most gossip traffic ends here. An event from the command `share` goes on, because it may have been stored while
+    // its topic was private, and still have that audience.
     if presence == Presence::Known
         && is_public(&event, &way.topics, shared)
         && !matches!(way.target, Target::Shared(_))
@@ -53,7 +53,8 @@ pub(super) fn check(
         return Err(Answer::accepted(Outcome::Duplicate));
     }
 
-    // A successor was read from the store. This one was removed since, and must not return without an account.
+    // A successor (see `obsolete.rs`) was read from the store, so an unknown one has been removed since. It must not
+    // be stored again, because it has no budget account.
     if matches!(way.target, Target::Successor(_)) && presence == Presence::Unknown {
         return Err(Answer::accepted(Outcome::Duplicate));
     }
@@ -130,13 +131,13 @@ fn stored_presence(
     if !is_too_old {
         return Ok(presence);
     }
-    // No cutoff keeps away what deletes or replaces a stored event.
+    // An event that deletes or replaces a stored event passes at any age.
     let obsoleted = writer.related(event, &way.origin)?.obsoleted;
     Ok(if obsoleted.is_empty() { Presence::PastRetention } else { Presence::Unknown })
 }
 
-/// Whether a new event is older than those that were evicted, so that it would be evicted at once. Context and the
-/// results of queries were asked for, so they pass at any age.
+/// Whether a new event is older than those that were evicted, so that it would be evicted at once. A stream's
+/// copies, such as context, and the results of queries were asked for, so they pass at any age.
 fn is_past_cutoff(event: &Event, way: &WayIn, account: Option<&Account>, shared: &Shared) -> bool {
     if way.is_copy() {
         return false;
@@ -153,7 +154,7 @@ fn is_past_cutoff(event: &Event, way: &WayIn, account: Option<&Account>, shared:
     }
 }
 
-/// See [`Related::context_of`]. Asks the store only if there is a topic that routing has not chosen.
+/// See [`crate::Related::context_of`]. Asks the store only if there is a topic that routing has not chosen.
 fn context_topics(
     event: &Event,
     way: &WayIn,
@@ -172,7 +173,8 @@ fn is_public(event: &Event, topics: &[TopicName], shared: &Shared) -> bool {
         && topics.iter().any(|topic| !shared.routing.private.contains(topic))
 }
 
-/// Finds a reason against the event that would tell its sender that this gateway has seen it.
+/// Finds a deletion or ban of the event. The caller may have to conceal either, because the refusal would tell the
+/// sender that this gateway has seen the event.
 ///
 /// # Errors
 /// With a refusal that every sender may get.

@@ -41,7 +41,8 @@ pub(super) fn refuse(
     if outcome == WriteOutcome::Deleted && event.identifier().is_some() {
         shared.writer.delete_older_versions(event, &placed.placement)?;
     }
-    // A newer version enters the topic of a stream only as context, because it need not match the stream's filter.
+    // If a stream brought the superseded version, the newer one enters the stream's topic only when the old one came
+    // as context. The reason is that the newer version may not match the stream's filter.
     let is_only_for_peers = outcome == WriteOutcome::Superseded && !way.is_copy();
     let topic = if is_only_for_peers { way.source_topic() } else { topic_of(way) };
     let successor = match topic {

@@ -1,4 +1,5 @@
-//! Maps results of the store to answers. An answer must not reveal an event that its receiver may not read.
+//! Maps results of the store to responses for an event's sender. A response must not reveal an event that the sender
+//! may not read.
 
 use nostr_gateway_protocol::{Prefix, Reason};
 
@@ -17,7 +18,7 @@ pub(super) struct Disclosure {
     pub conceal_newer: bool,
 }
 
-/// Answers a committed write. What is concealed gets the OK of a new event.
+/// Returns the response to a committed write. If the outcome is concealed, the sender gets the OK of a new event.
 pub(super) fn written(outcome: WriteOutcome, disclosure: Disclosure) -> Answer {
     let Disclosure { is_client, conceal_presence, conceal_newer } = disclosure;
     let superseded = Reason::new(Prefix::Replaced, "a newer version of this event is stored");
@@ -33,7 +34,7 @@ pub(super) fn written(outcome: WriteOutcome, disclosure: Disclosure) -> Answer {
             Answer::refuse_silently(Cause::Replaced, superseded)
         }
         WriteOutcome::Superseded if is_client => refuse(Cause::Replaced, superseded),
-        // Not recorded: peers, relays and files have old versions all the time.
+        // This refusal is not recorded, because peers, relays and imports deliver old versions all the time.
         WriteOutcome::Superseded => Answer { grounds: None, ..refuse(Cause::Replaced, superseded) },
         WriteOutcome::Deleted if conceal_presence => {
             Answer::refuse_silently(Cause::Deleted, deleted())

@@ -23,14 +23,15 @@ use crate::{host_services::HostServices, wasm::instance::Instance};
 
 /// Delay before a failed cleanup is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Time after a reload in which the events that the previous chain has evaluated are committed.
+/// Delay between a reload and the catch-up, so that events evaluated by the previous chain are committed first.
 const RELOAD_DELAY: Duration = Duration::from_secs(1);
 /// With more newly admitted keys, all hidden events are evaluated again.
 const MAX_AUTHORS: usize = 1_000;
 
 pub struct Hider {
     pub store: Arc<dyn HidingStore>,
-    /// Held from reading a page until its commit, so that an older result never replaces a newer one.
+    /// Held from reading a page of events until its results are committed, so that an
+    /// older result never replaces a newer one.
     pub changing: Mutex<()>,
     cleaned: Mutex<Cleaned>,
     reloads: Mutex<Vec<Reload>>,
@@ -45,8 +46,8 @@ struct Admitted {
     named: BTreeSet<PublicKey>,
 }
 
-/// A plugin that was loaded while events arrived. It has missed those between its `init` and the change of the
-/// chain, such as the reports of a moderator who was chosen while joining.
+/// A plugin that was loaded while the gateway ran. It has missed the events that arrived between its `init` and the
+/// change of the chain, such as the reports of a moderator that the operator chose while joining a topic.
 struct Reload {
     at: Instant,
     entry: Arc<ChainEntry>,
@@ -55,7 +56,7 @@ struct Reload {
 }
 
 impl Reload {
-    /// Runs `init` again, and queues the requests that are new.
+    /// Runs `init` again, and queues its requests to evaluate stored events, if new or only for hidden events.
     fn catch_up(self, requests: &Requests) {
         let Some(plugin) = self.entry.plugin() else { return };
         let Some(state) = self.entry.hiding() else { return };
@@ -63,7 +64,7 @@ impl Reload {
         match Instance::new(plugin) {
             Ok(mut instance) => {
                 let mut selections = instance.take_hiding_calls().requests;
-                // A report may have been deleted after the first requests.
+                // Requests for hidden events are repeated: a report may have been deleted since the first `init`.
                 selections.retain(|new| new.only_hidden || !self.initial.contains(new));
                 requests.push(&self.entry.id, selections);
             }
@@ -109,7 +110,7 @@ impl Hider {
         }
     }
 
-    /// Shows the events of owners, and what plugins other than these have hidden.
+    /// Makes hidden events visible again: those of `owners`, and those hidden by a plugin that is not in `plugins`.
     fn clean(
         &self,
         requests: &Requests,
@@ -184,7 +185,7 @@ impl Hider {
             }
         }
         self.catch_up_after_reloads(&enforced, requests);
-        // A plugin that fails to load is among these. It keeps its decisions, so that a broken update shows no spam.
+        // This includes plugins that fail to load. What they hid stays hidden, so that a broken update shows no spam.
         let plugins = enforced.iter().map(|entry| entry.id.clone()).collect();
         self.clean_if_changed(requests, plugins, services.owners.all());
     }

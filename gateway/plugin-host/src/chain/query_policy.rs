@@ -60,10 +60,10 @@ fn call_hook(
     query: &ClientQuery,
     max_ms: u64,
 ) -> Result<Checked, CallError> {
-    let idle = entry.query_instances.lock().pop();
+    let idle = entry.query_instances.lock().pop().filter(|idle| !idle.is_outdated());
     let mut instance = match idle {
-        Some(idle) if !idle.is_outdated() => idle,
-        _ => Instance::new(plugin)?,
+        Some(idle) => idle,
+        None => Instance::new(plugin)?,
     };
     let checked = instance.check_query(query, max_ms)?;
     entry.query_instances.lock().push(instance);

@@ -135,8 +135,8 @@ pub fn call(
         ..event.facts.clone()
     };
     let mut context = convert::context(context, &names, &keys, event.address());
-    // Such a plugin can send what it learns to a server. So it gets nothing about the client, and of the origin only
-    // the name of a topic that it sees anyway.
+    // A plugin with HTTP can send what it learns to a server. So a public-only plugin gets nothing about the client,
+    // and gets the origin's detail only if that is the name of a topic that it sees anyway.
     if plugin.shared.is_public_only {
         context.authenticated = &[];
         context.address = None;

@@ -166,7 +166,7 @@ impl Package {
                 return Ok(package.with_files(path, files.map_err(failed)?));
             }
             let component = read_component(&path.join(&manifest.file))?;
-            return Ok(Self::whole(text, manifest, component, path)?.with_data(path));
+            return Ok(Self::of_component(text, manifest, component, path)?.with_data(path));
         }
         if path.extension().is_some_and(|extension| extension == "gz" || extension == "tgz") {
             return Self::unpack(&archive::read(path)?);
@@ -177,13 +177,13 @@ impl Package {
         if beside.exists() {
             let (text, manifest) = read_manifest(&beside)?;
             if path.file_name().is_some_and(|name| *name == *manifest.file) {
-                return Ok(Self::whole(text, manifest, component, folder)?.with_data(folder));
+                return Ok(Self::of_component(text, manifest, component, folder)?.with_data(folder));
             }
         }
         let named = path.with_extension("toml");
         if named.exists() {
             let (text, manifest) = read_manifest(&named)?;
-            return Self::whole(text, manifest, component, folder);
+            return Self::of_component(text, manifest, component, folder);
         }
         let no_manifest = || InstallError::NoManifest { path: path.to_owned() };
         let text = section(&component, SECTION).ok_or_else(no_manifest)?;
@@ -191,7 +191,7 @@ impl Package {
         let text =
             String::from_utf8(text.to_vec()).map_err(|_| invalid(ManifestError::Encoding))?;
         let manifest = Manifest::parse(&text).map_err(invalid)?;
-        Self::whole(text, manifest, component, folder)
+        Self::of_component(text, manifest, component, folder)
     }
 
     /// Returns the shipped plugin with this id, whatever files there are.
@@ -208,7 +208,7 @@ impl Package {
         Ok(Self::new(manifest, found.manifest.to_owned(), content, schema))
     }
 
-    fn whole(
+    fn of_component(
         text: String,
         manifest: Manifest,
         component: Vec<u8>,

@@ -15,11 +15,11 @@ impl Plugin {
         http::download(&*self.shared.http, url, MAX_BYTES, TIMEOUT).await
     }
 
-    /// Uses a new copy of a file, after putting `count` instances with it into `spares`. Returns whether it
-    /// has changed. Runs guest code.
+    /// Starts `count` instances with a new copy of a file, puts them into `spares`, and then switches to that copy.
+    /// Returns whether the file has changed. Runs guest code.
     ///
     /// # Errors
-    /// When the plugin does not start with it.
+    /// When the plugin fails to start with the new copy.
     pub fn replace_download(
         self: &Arc<Self>,
         url: &str,

@@ -15,7 +15,8 @@ pub enum Checked {
     Narrow(Vec<Filter>),
 }
 
-/// The filters that the hook sees. One with an empty list matches nothing, but the hook would read that as no condition.
+/// The filters that the hook sees. Leaves out a filter with an empty list: it matches nothing, but the hook would read
+/// the empty list as no condition.
 fn visible(filters: &[Filter]) -> impl Iterator<Item = &Filter> {
     filters.iter().filter(|filter| !filter.matches_nothing())
 }
@@ -69,7 +70,7 @@ pub fn checked(filters: &[Filter], verdict: QueryVerdict) -> Result<Checked, &'s
     }
     let mut kept = Vec::new();
     for (filter, more) in visible(filters).zip(conditions) {
-        // Without conditions, the hook drops the filter.
+        // With `None`, the hook drops the filter.
         let Some(more) = more else { continue };
         let filter = narrowed(filter.clone(), more);
         kept.push(filter.ok_or("narrow has an invalid id, key or tag name")?);

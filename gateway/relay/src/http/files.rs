@@ -30,8 +30,8 @@ pub(crate) fn streamed(answer: Answer) -> Streamed {
     answer.map(|body| body.map_err(io::Error::other).boxed_unsync())
 }
 
-/// Whether the path is one of Blossom. That includes those that are not offered, so that a browser's preflight passes,
-/// and the page sees the 404.
+/// Whether the path is a Blossom endpoint. Includes endpoints that the gateway does not offer, so that a browser's
+/// preflight passes, and the web client sees the 404.
 pub(crate) fn is_about_files(request: &Request<Incoming>) -> bool {
     let Some(name) = request.uri().path().strip_prefix('/') else { return false };
     matches!(name, "upload" | "mirror" | "media" | "report")
@@ -85,8 +85,8 @@ fn base_url(client: &Client, listener: ListenerKind, headers: &HeaderMap, relay:
 
 /// The topics in which the secret in a link lets this client read the file.
 ///
-/// People pass links on, so a secret counts only on this machine. It does not count for a site that names itself and
-/// is not allowed. A site that hides its name can show the picture, but cannot read its bytes (CORS).
+/// People pass links on, so a secret works only on this machine. If `Origin` or `Referer` names a site, the topic must
+/// also allow that site. A site that sends neither header can show the picture, but cannot read its bytes (CORS).
 fn link_topics(client: &Client, headers: &HeaderMap, relay: &Relay) -> BTreeSet<TopicName> {
     if !client.local {
         return BTreeSet::new();
@@ -141,7 +141,7 @@ impl Requester {
                 // That port serves only owners and guests, whatever the access rules are.
                 is_owners_phone
             } else {
-                // Under access rules, the own page is a signed-in one.
+                // The gateway's own page needs no check: if there are access rules, it has already signed in.
                 self.is_own_page || relay.access.refusal(&viewer, action).is_none()
             }
         };
@@ -155,7 +155,7 @@ impl Requester {
             if may_read || is_guest {
                 topics.insert(topic.clone());
             }
-            // Every client may write to replicas, so that gives no right to upload.
+            // Every client may write to a topic of replicas, so write access to such a topic gives no right to upload.
             if (may_write || is_guest) && relay.private.way_out(topic) != WayOut::Replicas {
                 is_member = true;
             }

@@ -1,5 +1,6 @@
-//! Decides how far the client of an HTTP request is trusted. Websockets and requests about files both begin here, so
-//! they cannot disagree about that.
+//! Decides how far the client of an HTTP request is trusted, once for websockets and for requests about files.
+//!
+//! Websockets on the port for phones have their own rule (`phone.rs`): they get no rights before they prove a key.
 
 use futures_util::future::BoxFuture;
 use hyper::{Request, body::Incoming};
@@ -16,7 +17,7 @@ pub(super) struct RequestRights {
     /// It is a local program, or a page in `relay.trusted_origins`.
     pub is_trusted_client: bool,
     /// `Some` for the gateway's own page, on this machine or with a session. The future ends with the session.
-    pub signed_out: Option<BoxFuture<'static, ()>>,
+    pub page_session: Option<BoxFuture<'static, ()>>,
     pub identity: Identity,
 }
 
@@ -30,19 +31,19 @@ impl RequestRights {
         let headers = request.headers();
         let origins = &relay.config.trusted_origins;
         let is_trusted_client = client.is_trusted(request.uri(), headers, origins, &relay.own_urls);
-        let signed_out = match &relay.page {
+        let page_session = match &relay.page {
             // The port for phones does not serve the page.
             Some(page) if listener != ListenerKind::Phone => {
                 page.trust(headers, RequestSource::of(client, headers, relay))
             }
             _ => None,
         };
-        let is_trusted = is_trusted_client || signed_out.is_some();
+        let is_trusted = is_trusted_client || page_session.is_some();
         let identity = client.identity(is_trusted, headers, relay.access.has_visitors());
-        Self { is_trusted_client, signed_out, identity }
+        Self { is_trusted_client, page_session, identity }
     }
 
     pub const fn is_own_page(&self) -> bool {
-        self.signed_out.is_some()
+        self.page_session.is_some()
     }
 }

@@ -1,5 +1,5 @@
-//! Keeps what only moves forward from the data that a restore has set aside, before the gateway uses the network.
-//! `store/restore_rules.rs` declares what that is.
+//! Copies the state that a restore must not roll back, such as bans, from the previous data into the restored data.
+//! This happens before the gateway uses the network. `store/restore_rules.rs` declares which state that is.
 
 mod access;
 mod events;
@@ -30,10 +30,11 @@ use crate::{
 };
 use secrets::Secrets;
 
-/// A file in a restored data directory, until this is done. It names the folder with the previous data.
+/// A file in a restored data directory, until [`carry_over`] is done. It names the folder with the previous data.
 const MARKER: &str = "restored";
 
-/// Adds the marker to an unpacked backup. If an earlier restore is unfinished, its folder has the newest data.
+/// Adds the marker to an unpacked backup. If an earlier restore is unfinished, copies that restore's marker, because
+/// the folder that it names has the newest data.
 pub(super) fn schedule(data_dir: &Path, unpacked: &Path, aside: &str) -> io::Result<()> {
     files::write(
         &unpacked.join(MARKER),
@@ -79,14 +80,15 @@ struct Merge<'a> {
 impl Merge<'_> {
     async fn run(&self) -> anyhow::Result<BTreeSet<TopicName>> {
         let store = &self.core.store;
-        // Only a later state of the backup's database shows removals. Any other may never have had those entries.
+        // An entry that the previous database lacks counts as removed only if that database is a later state of the
+        // backup's. Any other database may never have had the entry.
         let in_backup = store.access_versions().await?;
         let previous = self.read("versions of access", Aside::access_versions);
         let is_later_state = !in_backup.is_empty()
             && previous.is_some_and(|previous| previous.is_superset(&in_backup));
         let previous_topics =
             self.read("private topics", Aside::private_topics).unwrap_or_default();
-        let private_ids = self.read("private ids", Aside::private_keys);
+        let private_ids = self.read("private ids", Aside::private_ids);
 
         let mut unconfirmed = BTreeSet::new();
         let topics = Arc::new(store.joined_topics());
@@ -102,6 +104,7 @@ impl Merge<'_> {
             };
             unconfirmed = gossip::after_restore(topics.clone(), secrets.restored, aside).await?;
         }
+        // The next step must know the joined topics, and adds left ones. So they are loaded before and after it.
         rejoin(self.core).await?;
         let is_public = |name: &TopicName| self.core.joined.contains(name.as_str());
         gossip::keep_left_topics(&*topics, &previous_topics, is_public).await?;
@@ -136,7 +139,7 @@ impl Merge<'_> {
             .ok()
     }
 
-    /// The names that mean the same private topic in both.
+    /// The names that mean the same private topic in the previous and the restored data.
     fn same_topics(
         &self,
         previous: &[SavedPrivateTopic],

@@ -46,7 +46,8 @@ pub(super) fn pack(path: &Path) -> Result<CommandOutput, CommandFailure> {
     })
 }
 
-/// Returns the names of the removed settings. Says so on standard error, because the output is for `sha256sum`.
+/// Removes the secret settings, and returns their names. Lists them on standard error, because standard output is for
+/// `sha256sum`.
 fn remove_secrets(package: &mut Package) -> Result<Vec<String>, CommandFailure> {
     let paths = secret_paths(&package.schema(), &package.manifest.config_values(), &[]);
     paths.iter().try_for_each(|path| package.remove_setting(path))?;

@@ -40,7 +40,8 @@ pub struct ConfigArgs {
 pub struct SetArgs {
     #[command(flatten)]
     plugin: Plugin,
-    /// Lists, like topics=cats,dogs or topics= for all: topics, kinds, origins, directions. Others: order,
+    /// The keys topics, kinds, origins and directions take a list, like topics=cats,dogs; topics= means all
+    /// topics. The other keys are order,
     /// on_failure (stop or pass), shadow (true or false), time_ms, memory_mib, output_bytes, kv_bytes, kv_keys,
     /// timer_s, download_interval_s
     #[arg(value_name = "KEY=VALUE", required = true, value_parser = choice)]

@@ -129,7 +129,7 @@ impl PluginDirs {
         granted.allow(&id, &grant);
         let requirements = check_grants(&package, &granted)?;
 
-        // Stopping it here would let events pass unchecked without the operator's knowledge.
+        // Stopping the running program here would let events pass unchecked without the operator's knowledge.
         if replace && self.is_locked_by_program(&id) {
             return Err(CommandFailure(format!(
                 "not installed: Windows cannot replace a running program. First run `nostr-gateway plugin \
@@ -152,7 +152,7 @@ impl PluginDirs {
         let mut message =
             format!("{requirements}installed in {}\n{}", folder.display(), describe(&kept));
         if has_shadow && !is_beside {
-            // The trial is over, because the live version was replaced.
+            // Removes the shadow version, because the live version was replaced.
             let keep_data = false;
             message += &self.remove(&installed::shadow_id(&id), keep_data)?.text;
         }

@@ -19,7 +19,8 @@ use crate::{
 pub struct Share {
     /// The event: 64 hex digits, note1… or nevent1…
     pub id: String,
-    /// A joined topic. Without one, an answer that waits becomes public, as its client intended
+    /// A joined topic. Leave it out for a reply or reaction that waits for the event it refers to: the reply or
+    /// reaction then becomes public, as its client intended
     #[arg(long, value_name = "NAME", value_parser = topic::name)]
     #[serde(default)]
     pub topic: Option<TopicName>,

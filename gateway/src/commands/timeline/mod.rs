@@ -196,7 +196,7 @@ fn add_stream(
     file: &mut ConfigFile,
     mut settings: Vec<(&'static str, Value)>,
 ) -> Result<String, CommandError> {
-    // A stream is named after the host in a URL.
+    // A stream is named after the host in a URL, so this placeholder URL gives the name `timeline`.
     let name = file.free_stream_name("ws://timeline")?;
     settings.extend([
         ("local", json!(true)),
@@ -213,8 +213,8 @@ fn public_defaults(topics: &TopicsConfig) -> Vec<TopicName> {
     topics.default.iter().filter(|topic| topics.join.contains(topic)).cloned().collect()
 }
 
-/// Leaves the public default topics and the built-in ones. One that a stream uses stays as it
-/// is. Returns those that were left.
+/// Removes the public default topics and the built-in topics from `topics.join` and `topics.default`, except topics
+/// that a stream uses. Returns the removed topics.
 fn leave_default_topics(file: &mut ConfigFile) -> Result<Vec<TopicName>, CommandError> {
     let Loaded { config, provenance, .. } = file.load()?;
     for key in ["topics.join", "topics.default"] {
@@ -257,7 +257,7 @@ impl Command for TimelineOn {
         Some((Self::NAME, json!({ "key": self.key, "outbox": self.outbox })))
     }
 
-    /// With private addresses, other people's lists would lead into the local network.
+    /// The page may not allow private relays, because other people's relay lists could then reach the local network.
     fn page_role(&self) -> Option<Role> {
         if self.allow_private_relays { None } else { Some(Role::Operator) }
     }

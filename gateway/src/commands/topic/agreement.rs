@@ -1,6 +1,6 @@
 //! Compares the events of a topic with those of its neighbors, and says whether they agree.
 //!
-//! A comparison is costly, so only `topic sync` makes one. `topic show` repeats the last one, but says "in sync"
+//! A comparison is costly, so only `topic sync` makes one. `topic show` prints the last result, but says "in sync"
 //! only while nothing has changed since.
 
 use std::collections::{BTreeSet, HashMap};
@@ -95,8 +95,8 @@ impl Compared {
             gateway.store.explain_missing(topic.clone(), missing).await?;
         let unsent = unexplained.iter().filter(|id| found.unsent.contains(id)).count();
         *tally.entry((DiscardReason::Refused, None)).or_default() += unsent;
-        // The events of followed authors are fetched at any age. So if an old event has a recorded cause, that explains
-        // it better than the window does.
+        // The events of followed authors are fetched at any age. So if an old event is missing for a recorded cause,
+        // that cause is reported instead of the event being outside the sync window.
         let old = Vec::from_iter(found.outside_window);
         let mut outside = old.len();
         let (causes, _) = gateway.store.explain_missing(topic.clone(), old).await?;

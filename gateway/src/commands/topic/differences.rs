@@ -16,14 +16,14 @@ pub enum Why {
     Removed,
     /// Deleted or replaced here.
     Obsolete,
-    /// New, or not fetched for another passing reason.
+    /// New, or not fetched for another temporary reason.
     Pending,
     /// Stored here, but not by a neighbor. Neighbors do not tell why.
     MissingThere,
     OutsideWindow,
 }
 
-/// What has refused an event, with the names of the command `refused`.
+/// What has refused an event. The command `refused` prints the same names.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -59,6 +59,7 @@ impl Differences {
                 Rejected | RateLimited => (Why::Refused, Some(RefusingRule::Plugin)),
                 Held => (Why::Refused, Some(RefusingRule::Review)),
                 Banned => (Why::Refused, Some(RefusingRule::Ban)),
+                // The gateway's own checks refuse, whereas plugins reject.
                 Refused => (Why::Refused, Some(RefusingRule::Limit)),
                 Evicted | EvictedStranger => (Why::OverBudget, None),
                 Removed => (Why::Removed, None),

@@ -113,7 +113,7 @@ pub struct TopicJoin {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_moderators: bool,
-    /// For an invite: the topic's name on this gateway, if another topic has its own
+    /// For an invite: another name for the topic on this gateway, if the name in the invite is already taken
     #[arg(long = "as", value_name = "NAME", value_parser = name)]
     #[serde(default, rename = "as", skip_serializing_if = "Option::is_none")]
     local_name: Option<TopicName>,

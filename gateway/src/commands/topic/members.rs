@@ -98,7 +98,8 @@ pub struct TopicConfirm {
     #[arg(long, value_name = "MEMBER")]
     #[serde(default)]
     keep: Vec<String>,
-    /// After a restore, stop waiting for the history: answers to unknown events become public, even if those are private
+    /// After a restore, stop waiting for the topic's history. Replies and reactions to events that this gateway
+    /// lacks then become public, even if the missing events are private
     #[arg(long)]
     #[serde(default)]
     share_answers: bool,
@@ -115,8 +116,8 @@ impl Command for TopicConfirm {
         };
         let remove = ids(&self.remove)?;
         let mut keep = ids(&self.keep)?;
-        // A member that does not know which one a lost exclusion has removed may suspect this gateway, if it is the
-        // admin's new machine. The operator need not name it.
+        // If it is unknown which member a lost exclusion has removed, this gateway itself may be disputed, as the
+        // admin's new machine. It keeps itself, so the operator need not name it with `--keep`.
         for member in &members.list.members {
             if member.is_self && member.disputed {
                 keep.push(member.id.clone());

@@ -184,7 +184,8 @@ pub struct TopicImportAdmin {
     /// cannot see it
     #[arg(value_name = "ADMIN-KEY")]
     pub key: String,
-    /// On a new machine: the output of `topic link global` on a member's gateway, unless that is a neighbor
+    /// On a new machine: the output of `topic link global` on a member's gateway. Not needed if a member is
+    /// already a neighbor
     #[arg(long)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,

@@ -22,7 +22,7 @@ use crate::{
     protocol::TopicName,
 };
 
-/// How long members may take to answer for followed authors. They go on afterwards.
+/// How long the command waits for members to deliver events of followed authors. The fetching continues afterwards.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -108,10 +108,10 @@ impl Command for TopicSync {
         }
         let mut compared = Compared::run(gateway, &name, &result).await?;
         // What one neighbor has brought, or has made obsolete, may not have reached the others yet.
-        let may_pass = [Why::MissingThere, Why::Obsolete, Why::Pending];
+        let transient = [Why::MissingThere, Why::Obsolete, Why::Pending];
         if result.fetched + result.offered > 0
             && result.failed + result.over_budget == 0
-            && may_pass.into_iter().any(|why| compared.differences.has(why))
+            && transient.into_iter().any(|why| compared.differences.has(why))
         {
             let _ = gossip.membership().sync(&name)?.wait_for(|again| again.finished).await;
             compared = Compared::run(gateway, &name, &result).await?;

@@ -39,8 +39,8 @@ pub struct UpstreamAdd {
     #[arg(long = "topic", value_name = "NAME", value_parser = topic::name)]
     #[serde(default)]
     topics: Vec<TopicName>,
-    /// Read everyone that this key follows, each from their own relays. URL then serves to find their
-    /// lists, and authors without one. Repeatable
+    /// Read everyone that this key follows, each from their own relays. The relay at URL is then used to find
+    /// follow lists and relay lists, and to read authors who have no relay list. Repeatable
     #[arg(long, value_name = "KEY", value_parser = KeyParser)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     follow: Vec<PublicKey>,
@@ -51,7 +51,7 @@ pub struct UpstreamAdd {
     /// The stream's name [default: the relay's host]
     #[arg(long)]
     name: Option<String>,
-    /// How much of the past to transfer: all, none, or like 30d [default: all down, none up]
+    /// How much of the past to transfer: all, none, or like 30d [default: all from the relay, none to it]
     #[arg(long, value_name = "SPAN")]
     history: Option<History>,
     /// Only events of these kinds, e.g. 0,1

@@ -202,7 +202,7 @@ declare namespace Reply {
 	type Difference = {
 		events: number;
 		plugin: string | null;
-		rule: string | null;
+		rule: RefusingRule | null;
 		why: Why;
 	};
 	type Differences = Array<Difference>;
@@ -405,8 +405,9 @@ declare namespace Reply {
 	type ListedProblems = {
 		problems: Array<Problem>;
 	};
+	type LogAction = "failed" | "hide" | "hold" | "narrow-query" | "output" | "reject" | "reject-query" | "release" | "route" | "shadow-reject";
 	type LogEntry = {
-		action: string;
+		action: LogAction;
 		at: number;
 		case?: unknown;
 		shadow: boolean;
@@ -666,6 +667,7 @@ declare namespace Reply {
 		next: number | null;
 		refusals: Array<SavedRefusal>;
 	};
+	type RefusingRule = "ban" | "limit" | "plugin" | "review";
 	type RelayProbe = {
 		has_events: boolean | null;
 		name: string | null;

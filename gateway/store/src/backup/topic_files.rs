@@ -1,6 +1,6 @@
 //! Copies the files of private topics into a backup and out of it, in chunks.
 //!
-//! A backup is one SQLite file. Its table `backup_chunks` has the files, so that none must fit into memory.
+//! A backup is one SQLite file. Its table `backup_chunks` has the files, so that no file has to fit into memory.
 
 use std::{
     fs::{self, File},
@@ -40,7 +40,7 @@ pub(super) enum PutError {
     Database(#[from] rusqlite::Error),
 }
 
-/// Lists the whole files of a data directory, with their sizes. Skips links, which may lead to a live database.
+/// Lists the completely transferred files of a data directory, with their sizes. Skips links, which may lead to a live database.
 pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<ListedFile>> {
     let entries = match fs::read_dir(data_dir.join(FOLDER)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -76,18 +76,17 @@ pub(crate) fn read<E>(
 
 /// Adds files to a backup, except damaged ones. `progress` gets the size of each chunk, and can cancel.
 pub(super) fn put(
-    copy: &mut Connection,
+    backup: &mut Connection,
     files: &[ListedFile],
     mut progress: impl FnMut(u64) -> ControlFlow<()>,
 ) -> Result<Added, PutError> {
-    copy.execute_batch(
-        "CREATE TABLE backup_chunks (hash BLOB NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL, \
+    backup.execute_batch("CREATE TABLE backup_chunks (hash BLOB NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL, \
          PRIMARY KEY (hash, number)) STRICT",
     )?;
     let mut added = Added::default();
     for ListedFile { hash, path, .. } in files {
         // It is rolled back if the file turns out to be damaged.
-        let transaction = copy.transaction()?;
+        let transaction = backup.transaction()?;
         let mut number = 0_i64;
         let actual_hash = read(path, |chunk| {
             transaction
@@ -98,38 +97,41 @@ pub(super) fn put(
         if actual_hash == Some(*hash) {
             transaction.commit()?;
             added.count += 1;
-        } else if path.exists() {
-            // A file that the gateway has deleted during the backup is not damaged.
+            continue;
+        }
+        let was_deleted_during_backup = !path.exists();
+        if !was_deleted_during_backup {
             added.damaged.push(hex::encode(hash));
         }
     }
     Ok(added)
 }
 
-/// Verifies the files of the backup `source`, and writes them into `directory`. Returns their number. `copy` is the
-/// restored database, from which they are removed. `backup` is the path for error messages.
+/// Verifies the files in a backup, and writes them into `directory`. Returns their number. The `restored` database is
+/// a copy of the backup, so the files are removed from it.
 pub(super) fn take(
-    backup: &Path,
-    source: &Connection,
-    copy: &Connection,
+    backup_path: &Path,
+    backup: &Connection,
+    restored: &Connection,
     directory: &Path,
     mut progress: impl FnMut() -> ControlFlow<()>,
 ) -> Result<u64, BackupError> {
     let folder = directory.join(FOLDER);
-    let damaged = |why: String| BackupError::Damaged { path: backup.to_owned(), why };
+    let damaged = |why: String| BackupError::Damaged { path: backup_path.to_owned(), why };
     let unread = |error: rusqlite::Error| damaged(error.to_string());
     let unwritten = |error: io::Error| BackupError::Write { path: folder.clone(), error };
-    if !source.table_exists(None::<&str>, "backup_chunks").map_err(unread)? {
+    if !backup.table_exists(None::<&str>, "backup_chunks").map_err(unread)? {
         return Ok(0);
     }
-    // The copy shrinks first, so that the disk needs space for the files only once.
-    copy.execute_batch("DROP TABLE backup_chunks")
-        .and_then(|()| copy.pragma_query(None, "incremental_vacuum", |_| Ok(())))
+    // The database shrinks first, so that the disk needs space for the files only once.
+    restored
+        .execute_batch("DROP TABLE backup_chunks")
+        .and_then(|()| restored.pragma_query(None, "incremental_vacuum", |_| Ok(())))
         .map_err(|error| BackupError::Copy { path: directory.to_owned(), error })?;
     fs::create_dir(&folder).map_err(unwritten)?;
-    let mut hashes = source.prepare("SELECT DISTINCT hash FROM backup_chunks").map_err(unread)?;
+    let mut hashes = backup.prepare("SELECT DISTINCT hash FROM backup_chunks").map_err(unread)?;
     let sql = "SELECT content FROM backup_chunks WHERE hash = ?1 ORDER BY number";
-    let mut chunks = source.prepare(sql).map_err(unread)?;
+    let mut chunks = backup.prepare(sql).map_err(unread)?;
     let mut count = 0;
     for hash in hashes.query_map([], |row| row.get::<_, FileHash>(0)).map_err(unread)? {
         progress().continue_value().ok_or(BackupError::GivenUp)?;

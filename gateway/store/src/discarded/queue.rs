@@ -13,6 +13,7 @@ use super::{NO_TOPIC, Record, insert};
 use crate::{
     event_rows,
     memory::topic_versions::ChangeTracker,
+    topic_members,
     write::{
         name_ids::NameIds,
         queue::{WriteCommand, WriteQueue},
@@ -68,7 +69,7 @@ impl DiscardQueue {
             };
             // Another copy may have been accepted since.
             if let Some(row) = event_rows::row_of(connection, &record.id)?
-                && event_rows::is_member(connection, topic, record.created_at, row)?
+                && topic_members::is_member(connection, topic, record.created_at, row)?
             {
                 continue;
             }

@@ -1,7 +1,8 @@
 //! Ends refusals, so that their events are fetched again. That is called releasing them.
 //!
 //! The table `gone` has a row for each discarded event. A released row is deleted, or marked as `wanted`. A marked row
-//! keeps its `step` in the backoff, so an event that a plugin refuses again waits longer.
+//! keeps its `step` in the backoff, so an event that a plugin refuses again waits longer. Only when its author
+//! becomes known does the backoff start again.
 //!
 //! No index has the causes or authors, so finding rows is slow. A reader does that, and short writer commands change them.
 
@@ -51,11 +52,11 @@ pub(crate) struct Refusal {
 /// What has ended a refusal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Occasion {
-    /// Rules or room have changed, so the row is deleted.
+    /// The rules have changed, or there is space for the event again. The row is deleted.
     Changed,
-    /// The author has become known. Plugins may notice that a little later, so the pauses start again.
+    /// The author has become known. Plugins may notice that late and refuse the event again, so the backoff is reset.
     Known,
-    /// The pause is over, or the plugin asks for it.
+    /// The backoff has ended, or the plugin has asked for a retry.
     Retry,
     /// `topic sync`, which reconciles by itself.
     Command,
@@ -96,7 +97,8 @@ impl Refusal {
         if occasion != Occasion::Command {
             changed.release_topic(self.topic, self.created_at);
         }
-        // A query lists all events of the author, so it is not used where reconciliation will do.
+        // Marks the author for a new query. That lists all of the author's events, so a retry omits it if
+        // reconciliation will find the event.
         if self.is_queried || occasion != Occasion::Retry {
             changed.released_authors.borrow_mut().insert(self.author);
         }

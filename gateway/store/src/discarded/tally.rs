@@ -49,7 +49,7 @@ impl Store {
         Ok(tally)
     }
 
-    /// Counts those of the events that were discarded from the topic, and returns the others.
+    /// Counts the given events that were discarded from the topic, and returns those that were not discarded.
     ///
     /// # Errors
     /// When the database cannot be read.

@@ -1,7 +1,8 @@
 //! The table `hidden_ids`: the events that the operator has hidden.
 //!
-//! The table `hidden` refers to stored rows, so it forgets an event that is evicted. This one has ids. It hides such an
-//! event again when it returns, and also hides its reposts. In `hidden`, an empty `plugin` stands for the operator.
+//! The table `hidden` refers to stored rows, so it forgets an event that is evicted. `hidden_ids` has event ids
+//! instead, so such an event is hidden again when it returns, and so are its reposts. In `hidden`, an empty `plugin`
+//! stands for the operator.
 
 use nostr_gateway_protocol::{Event, EventId};
 use rusqlite::Connection;

@@ -8,7 +8,7 @@ use super::{
     stored_class,
 };
 use crate::{
-    event_rows, hidden,
+    hidden, topic_members,
     totals::{Total, WHOLE_STORE},
 };
 
@@ -76,7 +76,7 @@ impl HiddenPass {
             let is_candidate = rule.config.covers(kind)
                 && !evictor.is_evicted(row)
                 && stored_class::of_row(evictor, row)? == self.class
-                && (topic == WHOLE_STORE || event_rows::is_member(database, topic, created_at, row)?)
+                && (topic == WHOLE_STORE || topic_members::is_member(database, topic, created_at, row)?)
                 // Another of its topics may show it.
                 && hidden::is_hidden(database, (created_at, row), None)?;
             if !is_candidate {

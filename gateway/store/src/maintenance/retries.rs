@@ -1,4 +1,4 @@
-//! Has the events fetched again that plugins did not accept.
+//! Releases the events that plugins did not accept, so that they are fetched again.
 //!
 //! That happens when an event's backoff ends, or its plugin asks for it, both within a daily quota. It also happens
 //! when the author becomes known, without a quota.
@@ -55,7 +55,7 @@ impl Maintenance {
             *quota = RetryQuota { period, ..RetryQuota::default() };
         }
         let next_period = (period + 1) * PERIOD_S;
-        // Each row that stays lowers this again.
+        // Resets the time of the next retry. Each row that is not released below lowers it again.
         next.store(u64::MAX, Ordering::Release);
         let follows = self.memory.budgets.authors().follows().borrow().clone();
         let is_known =

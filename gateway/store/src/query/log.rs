@@ -7,11 +7,7 @@ use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent};
 use rusqlite::{Connection, Row};
 
 use super::lookup::{place_of, places_of, topic_number};
-use crate::{
-    audience, deletion_targets,
-    event_rows::{is_member, topics_of},
-    hidden,
-};
+use crate::{audience, deletion_targets, event_rows::topics_of, hidden, topic_members::is_member};
 
 pub(super) const FIRSTS: &str = "SELECT row, row, topics.name, origins.name, audience, json, writer FROM events \
          JOIN origins USING (origin) LEFT JOIN topics USING (topic) \

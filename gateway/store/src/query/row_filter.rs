@@ -11,9 +11,9 @@ use super::{
     second_index::SecondIndexScan,
 };
 use crate::{
-    audience, deletion_targets, event_rows, hidden,
+    audience, deletion_targets, hidden,
     memory::event_cache::{EventCache, EventRow},
-    versions,
+    topic_members, versions,
 };
 
 const JSON_COLUMN: usize = 6;
@@ -82,7 +82,7 @@ impl<'q> RowFilter<'q> {
             tagged: connection.prepare_cached(TAGGED)?,
             ask_topic: true,
             ask_id: false,
-            member: connection.prepare_cached(event_rows::MEMBER)?,
+            member: connection.prepare_cached(topic_members::MEMBER)?,
             ask_hidden: !viewer.sees_hidden() && hidden::any(connection)?,
             ask_newer: (viewer.role() == Role::Operator || conditions.filter.ids.is_some())
                 .then_some(false),

@@ -28,7 +28,8 @@ pub(super) fn listed(
     Ok((!topics.is_empty()).then_some(Listed { id: EventId(id), topics }))
 }
 
-/// Whether neighbors and web pages may learn that such an event is stored. Others count as lacking.
+/// Whether neighbors and web pages may learn that an event with this audience is stored. If not, the event is treated
+/// as missing.
 pub(super) const fn is_disclosable(audience: Audience) -> bool {
     matches!(audience, Audience::Public | Audience::Local(LocalReason::Fetched))
 }

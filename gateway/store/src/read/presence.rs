@@ -6,9 +6,10 @@ use rusqlite::Connection;
 
 use crate::{
     discarded,
-    event_rows::{is_member, row_of},
+    event_rows::row_of,
     memory::{MemoryIndex, bloom::prefix},
     query::topic_number,
+    topic_members::is_member,
     write::tombstones::{self, Tombstone},
 };
 

@@ -44,7 +44,8 @@ pub(crate) fn find(
         }
         let may_enter = match placement.audience {
             Audience::Public => true,
-            // Copies from relays stay here, except requests: their authors want them spread.
+            // Events fetched from relays stay local, except requests to delete or to vanish, which their authors want
+            // spread.
             Audience::Local(LocalReason::Fetched) if placement.is_from_relay => {
                 kinds::is_request(event.kind)
             }

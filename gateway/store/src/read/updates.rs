@@ -16,7 +16,7 @@ use rusqlite::{Connection, Params};
 use super::disclosure::{is_disclosable, listed};
 use crate::{audience, event_rows, tag_keys::tag_key};
 
-/// The kinds of requests, and those that have versions.
+/// The event kinds of requests to delete or to vanish, and of events that have versions.
 const KINDS: [RangeInclusive<i64>; 6] =
     [0..=0, 3..=3, 5..=5, 62..=62, 10_000..=19_999, 30_000..=39_999];
 /// Log entries, and stored events, that are read for one page.

@@ -126,7 +126,7 @@ impl Aside {
 
     /// The ids and address keys of private events, with their topics. They keep answers to these events private,
     /// although the backup may lack the events.
-    pub fn private_keys(&self) -> Result<Vec<(EventId, Vec<TopicName>)>, StoreError> {
+    pub fn private_ids(&self) -> Result<Vec<(EventId, Vec<TopicName>)>, StoreError> {
         let sql = format!(
             "SELECT key, topics FROM removed_private UNION ALL \
                 SELECT id, topics FROM review_queue WHERE audience IN ({PRIVATE}, {ISOLATED})"

@@ -11,7 +11,8 @@ use crate::intake::IntakeResult;
 pub(crate) struct Pending {
     first: u64,
     spans: VecDeque<OpenSpan>,
-    /// The second before the last failed span. Its events came with that span, and not with the next one.
+    /// The second just before the last failed span. The events of this second came with the failed span, so the next
+    /// span is reported as complete without this second.
     torn: Option<u64>,
 }
 

@@ -1,5 +1,7 @@
-//! Requests stored context in batches. A relay cuts an answer without saying so, but then it is as long as
-//! the longest so far. Such a batch is requested again in halves.
+//! Requests a relay's stored context in batches.
+//!
+//! A relay cuts a long response without saying so. Any response that is as long as its longest so far may therefore
+//! be cut, and that batch is requested again in halves.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -24,13 +26,20 @@ use crate::{
     relays::{Answer, Cause, Fetched, Priority},
 };
 
-/// Event text of one answer that is kept in memory. A longer answer counts as cut.
-const MAX_ANSWER_BYTES: usize = 4 << 20;
+/// Limit on the event JSON of one response that is kept in memory. A longer response is treated as cut.
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// Pages and checks for the answers of one kind to one note.
 const MAX_PAGES: usize = 200;
 
 fn shape(want: &Want) -> Shape {
     (discriminant(want), discriminant(want.reference()))
+}
+
+struct BatchResult {
+    /// The events in the response, from which the next batch gets its size. 0 if the response is surely complete.
+    count: usize,
+    /// The relay may have more.
+    is_cut: bool,
 }
 
 /// The events of one request.
@@ -43,7 +52,7 @@ struct Received {
 impl Received {
     fn add(&mut self, event: Event) {
         self.bytes += event.json().len();
-        if self.bytes <= MAX_ANSWER_BYTES {
+        if self.bytes <= MAX_RESPONSE_BYTES {
             self.events.push(event);
         }
     }
@@ -60,7 +69,7 @@ impl Session<'_> {
         let stream = &self.context.stream;
         let mut authors = BTreeSet::new();
         let stored = self.stored(&wants).await?;
-        // An address may have a newer version.
+        // Stored ids are not requested. Stored addresses are, because they may have a newer version.
         wants.retain(|want| match (want, stored.of(want.reference())) {
             (Want::Event(Reference::Id(_)), [event]) => {
                 if since.is_none() {
@@ -70,7 +79,7 @@ impl Session<'_> {
             }
             _ => true,
         });
-        // One shape in a request, so that the length of an answer says something about its filters.
+        // Each request has wants of one shape, so that the length of the response says something about its filters.
         for mut rest in wants.chunk_by(|a, b| shape(a) == shape(b)) {
             let mut size = self.max_values();
             while rest
@@ -78,7 +87,7 @@ impl Session<'_> {
                 .is_some_and(|want| !self.refused_shapes.lock().contains(&shape(want)))
             {
                 let batch = &rest[..size.clamp(1, self.max_values()).min(rest.len())];
-                let (count, is_cut) =
+                let BatchResult { count, is_cut } =
                     self.fetch_batch(batch, since, priority, &mut authors).await?;
                 if is_cut && batch.len() > 1 {
                     size = batch.len() / 2;
@@ -87,9 +96,10 @@ impl Session<'_> {
                 if is_cut {
                     self.fetch_pages(&batch[0], since, priority, &mut authors).await?;
                 }
-                // The next answer should be a quarter shorter than the longest.
+                // Sizes the next batch for a response that is a quarter shorter than the longest so far.
                 let longest = self.largest_answer.load(Ordering::Relaxed).max(MIN_CAP as usize);
-                size = (batch.len() * longest * 3 / 4 / count.max(1)).min(batch.len() * 4);
+                let fitting = batch.len() * longest * 3 / 4 / count.max(1);
+                size = fitting.min(batch.len() * 4);
                 rest = &rest[batch.len()..];
             }
         }
@@ -100,7 +110,7 @@ impl Session<'_> {
         Ok(authors)
     }
 
-    /// Requests the new profiles and requests of these people.
+    /// Fetches these people's new profiles, and their requests to delete or to vanish.
     pub async fn fetch_changes(
         &self,
         people: &[PublicKey],
@@ -125,14 +135,14 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Returns the most events of one filter, and whether the relay may have more.
+    /// Sends one request, and submits its events. Adds their authors to `authors`.
     async fn fetch_batch(
         &self,
         wants: &[Want],
         since: Option<u64>,
         priority: Priority,
         authors: &mut BTreeSet<PublicKey>,
-    ) -> Result<(usize, bool), BackfillError> {
+    ) -> Result<BatchResult, BackfillError> {
         let bounded = |filter| Filter { since, limit: Some(MAX_ANSWERS as u64), ..filter };
         let filters = Vec::from_iter(context::filters(wants).into_iter().map(bounded));
         let mut received = Received::default();
@@ -148,15 +158,16 @@ impl Session<'_> {
         let filters = Vec::from_iter(filters.iter().flat_map(|filter| self.client.fit(filter)));
         let matches =
             |filter: &Filter| received.events.iter().filter(|event| filter.matches(event)).count();
-        // A request may also be limited as a whole, but only a filter shows what the relay returns at least.
-        let longest = filters.iter().map(matches).max().unwrap_or(0).min(MAX_ANSWERS);
+        // Counted per filter, because only that gives a lower bound for the relay's limit. The limit may also apply to
+        // all filters together, so `is_cut` uses the total.
+        let length = filters.iter().map(matches).max().unwrap_or(0).min(MAX_ANSWERS);
         let longest =
-            self.largest_answer.fetch_max(longest, Ordering::Relaxed).max(MIN_CAP as usize);
+            self.largest_answer.fetch_max(length, Ordering::Relaxed).max(MIN_CAP as usize);
         let met: HashSet<Want> =
             received.events.iter().flat_map(context::names).map(Want::Event).collect();
         let has_all = wants.iter().all(|want| met.contains(want));
         let is_complete = has_all || answer == Answer::Complete { is_exhaustive: true };
-        let is_cut = received.bytes > MAX_ANSWER_BYTES || count >= longest && !is_complete;
+        let is_cut = received.bytes > MAX_RESPONSE_BYTES || count >= longest && !is_complete;
         authors.extend(self.admit_received(received, wants).await?);
         match answer {
             Answer::Complete { .. } => {}
@@ -167,10 +178,10 @@ impl Session<'_> {
                 self.refused_shapes.lock().extend(wants.first().map(shape));
             }
         }
-        Ok((if is_complete { 0 } else { count }, is_cut))
+        Ok(BatchResult { count: if is_complete { 0 } else { count }, is_cut })
     }
 
-    /// Records a request without a whole answer. Fails if others would get none either.
+    /// Records a request that got no complete response. Fails if further requests would get none either.
     fn unanswered(&self, cause: Cause) -> Result<(), BackfillError> {
         self.fail(Failure::Unanswered(cause.clone()));
         match cause {
@@ -225,7 +236,7 @@ impl Session<'_> {
             let page = pager.advance(&Reply { answer, mismatched: fetch.mismatched() })?;
             let count = received.events.len();
             let is_too_short_to_be_cut = count < MIN_CAP as usize && page.problem.is_none();
-            let is_enough = count >= max_events || received.bytes > MAX_ANSWER_BYTES;
+            let is_enough = count >= max_events || received.bytes > MAX_RESPONSE_BYTES;
             if page.is_last || is_too_short_to_be_cut || is_enough {
                 break;
             }
@@ -240,8 +251,9 @@ impl Session<'_> {
     ) -> Result<BTreeSet<PublicKey>, BackfillError> {
         let bytes = received.bytes + wants.len() * BYTES_PER_VALUE;
         self.transferred.fetch_add(bytes as u64, Ordering::Relaxed);
-        // Otherwise long events that name thousands of notes could cause downloads without end.
-        self.context.stream.quota.charge(received.bytes.saturating_sub(MAX_ANSWER_BYTES) as u64);
+        // Charges the quota for the bytes that were not kept in memory. If they were free, long events that name
+        // thousands of notes could cause endless downloads.
+        self.context.stream.quota.charge(received.bytes.saturating_sub(MAX_RESPONSE_BYTES) as u64);
         self.admit(received.events, |want| wants.binary_search(want).is_ok()).await
     }
 }

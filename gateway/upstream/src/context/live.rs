@@ -20,11 +20,11 @@ use super::{
     watched::{MAX_FRESH, MAX_NAMED},
 };
 
-/// Stored events for each filter. They cover the moment in which a subscription is replaced.
+/// The `limit` of each filter. These stored events cover the gap while a subscription is replaced.
 pub(super) const OVERLAP_EVENTS: u64 = 20;
 /// How long requests wait for the subscriptions of their notes.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Without subscriptions: the shortest time between two passes, and the wants for each further second.
+/// The shortest time between two passes when context is polled. Every `POLLED_PER_S` watched wants add a second.
 const MIN_POLL_INTERVAL_S: usize = 15;
 const POLLED_PER_S: usize = 20;
 
@@ -44,7 +44,7 @@ impl Session<'_> {
         self.watched_changed.notify_one();
         if !self.is_shared {
             let mut subscribed = self.subscribed.subscribe();
-            // Otherwise the listener reports the gap.
+            // After a timeout the caller continues without the subscriptions, and the listener reports the gap.
             let _ = timeout(SUBSCRIBE_TIMEOUT, subscribed.wait_for(|sent| *sent >= version)).await;
         }
     }
@@ -55,8 +55,8 @@ impl Session<'_> {
         self.context.status.lock().polling.then_some(Duration::from_secs(seconds as u64))
     }
 
-    /// The filters of each subscription. Updates the `large` ones when the new notes no longer fit into one.
-    /// With `is_rebuilt`, also those that would still do.
+    /// Returns the filters of each subscription. Rebuilds the `large` subscriptions when the new notes no longer fit
+    /// beside them, and always with `is_rebuilt`.
     pub fn subscriptions(
         &self,
         large: &mut Vec<Vec<Filter>>,
@@ -76,7 +76,8 @@ impl Session<'_> {
             let filters = wants.chunks(max_values).flat_map(context::filters);
             Vec::from_iter(filters.chain(by_person(&people)))
         };
-        let room = max_subscriptions.saturating_sub(1).max(1).min(max_subscriptions);
+        // One subscription stays free for new notes, unless there is only one.
+        let room = if max_subscriptions > 1 { max_subscriptions - 1 } else { max_subscriptions };
         if !is_rebuilt
             && watched.fresh.len() <= MAX_FRESH
             && let Some(fresh) =
@@ -98,7 +99,7 @@ impl Session<'_> {
         let kinds =
             BTreeSet::from_iter(ANSWER_KINDS.into_iter().chain(PROFILE_KINDS).chain([VANISH]));
         let by_kind = Filter { kinds: Some(Vec::from_iter(kinds)), ..Filter::default() };
-        // All that is written on dozens of relays would be too much.
+        // With `follow`, there is no filter by kind: it would bring too many events from dozens of relays.
         let last_choice = if watched.is_following { by_author } else { vec![by_kind] };
         let fit =
             |filters: Vec<Filter>| if filters.is_empty() { None } else { self.fit(filters, room) };
@@ -121,7 +122,7 @@ impl Session<'_> {
         for filter in filters {
             pieces.extend(self.client.fit(&Filter { limit: Some(OVERLAP_EVENTS), ..filter }));
         }
-        Some(self.client.limits().group(pieces, |filter| filter))
-            .filter(|groups| groups.len() <= max)
+        let groups = self.client.limits().group(pieces, |filter| filter);
+        if groups.len() <= max { Some(groups) } else { None }
     }
 }

@@ -93,7 +93,8 @@ struct Pending {
     has_lost_notes: bool,
     /// Events that other relays of the stream lack.
     forwarded: Vec<Arc<[Want]>>,
-    /// What a session has taken, until the relay has answered all of it. The next session begins with the rest.
+    /// The work that a session has taken, kept until the relay has responded to all of it. If the session ends
+    /// earlier, the next session begins with this work.
     taken_notes: Vec<Note>,
     taken_forwarded: Vec<Arc<[Want]>>,
     /// A subscription was not open for a time.

@@ -21,13 +21,14 @@ const PAGE: u64 = 1_000;
 const MAX_PER_SECOND: u64 = 50_000;
 /// How late an answer may reach the relay for a pass that does not look back.
 const OVERLAP_S: u64 = 3_600;
-/// Makes the cursor differ from that of the query. Its first byte is a version: cursors of version 0 may have
-/// passed requests without a whole answer, and are not read.
+/// Makes the key of the context cursor differ from that of the query's cursor. The first byte is a version. Cursors of
+/// version 0 are not read, because they may have advanced past requests that got no complete response.
 const OF_CONTEXT: QueryPartId = 0x0163_6f6e_7465_7874;
 
 const OF_REPLIES: QueryPartId = 0x0072_6570_6c69_6573;
 
-/// The recent replies of members. Those that the stream sends get their answers, however old the thread is.
+/// The query for members' recent replies. If the stream sends a reply, the answers to that reply are fetched, however
+/// old the thread is.
 pub(super) fn sent_replies() -> QueryPart {
     let filter = Filter { kinds: Some(REPLY_KINDS.into()), ..Filter::default() };
     QueryPart { filter, concerning: None, history: History::Seconds(4 * LIVE_S), part: OF_REPLIES }
@@ -36,7 +37,7 @@ pub(super) fn sent_replies() -> QueryPart {
 /// What a pass does besides asking for the newest answers to recent notes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Depth {
-    /// Finds old notes that were stored while the relay was not told.
+    /// Finds old notes that were stored without this relay being asked for their context.
     pub finds_late_notes: bool,
     /// Asks for answers that have reached the relay hours late.
     pub looks_back: bool,
@@ -89,10 +90,10 @@ impl<'r> Pass<'r> {
             history => Some(history.since(started_at)),
         };
         let since = since.unwrap_or(started_at).max(part.filter.since.unwrap_or(0));
-        // With other budgets, context that was evicted may fit.
+        // The key includes the budget, so that a changed budget starts the pass over: evicted context may fit then.
         let key = (part.part ^ OF_CONTEXT).wrapping_add(relay.source.budget_bytes() as QueryPartId);
         let mut saved = backfill.store.covered_spans(backfill.key.clone(), key).await?;
-        // A later one was saved while the clock was ahead.
+        // Ignores a span that ends in the future: it was saved while the clock was ahead.
         let done = saved.pop().filter(|done| done.until <= started_at);
         let checkpoint = Checkpoint::load(relay, key, done, head).await?;
         let mut late_notes = None;
@@ -169,7 +170,9 @@ impl<'r> Pass<'r> {
     fn batches(&self, notes: Vec<(Seq, Note)>, has_quota: bool) -> Vec<Batch> {
         let looks_back = self.depth.looks_back && has_quota;
         let overlap = if looks_back { LOOK_BACK_S } else { OVERLAP_S };
-        let [mut new, mut recent, mut old] = [const { Vec::new() }; 3];
+        let mut new = Vec::new();
+        let mut recent = Vec::new();
+        let mut old = Vec::new();
         for (seq, mut note) in notes {
             match self.done {
                 Some(done) if note.created_at >= done.from && seq <= self.checkpoint.seq => {

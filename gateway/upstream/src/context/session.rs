@@ -27,19 +27,20 @@ pub(super) type Shape = (Discriminant<Want>, Discriminant<Reference>);
 /// Values in a filter, and live subscriptions, unless the relay allows fewer.
 const MAX_VALUES: usize = 350;
 const MAX_SUBSCRIPTIONS: usize = 5;
-/// An id takes this much of a request, because two filters name it.
+/// The bytes that one id adds to a request, in which two filters name it.
 pub(super) const BYTES_PER_VALUE: usize = 138;
 /// Time until a second connection is tried again, and the longest backoff.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(300);
-/// Time until requests are repeated that had no whole answer, or whose events could not be stored. It doubles with
-/// each session that fails.
+/// The delay before repeating requests that got no complete response, or whose events could not be stored. It doubles
+/// with each session that fails.
 const MIN_BACKOFF: Duration = Duration::from_secs(2);
 /// The longest such time if the relay has refused them by a rule.
 const MAX_FORBIDDEN_BACKOFF: Duration = Duration::from_secs(3_600);
 /// Wants that are not requested again until all work is done.
 const MAX_ASKED: usize = 100_000;
 
-/// Why a session saves no progress. It goes on with other requests, and the next one repeats all since.
+/// Why a session saves no progress. The session continues with other requests, and the next session repeats all
+/// requests since the last saved progress.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum Failure {
     #[error("some events could not be stored; retrying")]
@@ -58,7 +59,7 @@ pub(super) struct Session<'r> {
     pub watched_changed: Notify,
     /// The version of `watched` whose subscriptions were sent.
     pub subscribed: watch::Sender<u64>,
-    /// The bytes of its requests and answers, roughly.
+    /// The bytes of this session's requests and responses, roughly.
     pub transferred: AtomicU64,
     /// The most events that the relay has returned for one filter.
     pub largest_answer: AtomicUsize,

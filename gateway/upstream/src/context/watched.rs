@@ -14,7 +14,8 @@ const MAX_WATCHED: usize = 1_000_000;
 pub(super) const MAX_FRESH: usize = 100;
 pub(super) const MAX_NAMED: usize = 8_000;
 const MAX_NAMED_IF_FOLLOWING: usize = 500;
-/// The latest authors of context, whose changes are live if the notes are not named.
+/// Limit on `people`, the latest authors of context. When the filters name authors instead of notes, the session also
+/// subscribes to the profile changes and deletions of these people.
 const MAX_PEOPLE: usize = 700;
 
 /// The wants of the recent notes.
@@ -28,10 +29,12 @@ pub(super) struct Watched {
     pub authors: BTreeSet<PublicKey>,
     /// Oldest first.
     pub people: VecDeque<PublicKey>,
-    /// Each new subscription would bring an old profile again, from each of many relays.
+    /// With `follow`: the `since` of the filters for profiles. Without it, each new subscription would bring old
+    /// profiles again, from each of many relays.
     pub people_since: Option<u64>,
     pub is_following: bool,
-    /// With `follow`: the authors that the large subscriptions name, whose new notes need no other.
+    /// With `follow`: the authors that the large subscriptions name. Answers to their new notes need no further
+    /// subscription.
     pub subscribed_authors: BTreeSet<PublicKey>,
     /// Counts the changes that need another subscription.
     pub version: u64,

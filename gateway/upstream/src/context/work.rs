@@ -1,4 +1,4 @@
-//! Requests the context of new and of stored notes, and saves progress while every request gets a whole answer.
+//! Requests the context of new and of stored notes, and saves progress as long as every response is complete.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -28,7 +28,7 @@ use crate::{
 const SESSION_TTL: Duration = Duration::from_secs(6 * 3_600);
 /// Time between two checks whether the rules that refused context have changed.
 const RULES_INTERVAL: Duration = Duration::from_secs(10);
-/// Notes of this time share their requests: live, and during a backfill.
+/// How long new notes are collected for one batch of requests: normally, and during a backfill.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 const BACKFILL_BATCH_DELAY: Duration = Duration::from_secs(2);
 
@@ -91,7 +91,7 @@ impl Session<'_> {
         }
     }
 
-    /// Works off the pending notes and the passes. Returns the queries that have had theirs.
+    /// Processes the pending notes and the passes. Returns the backfilled queries, whose passes have been started.
     async fn catch_up(
         &self,
         passes: &mut Passes<'_>,
@@ -246,7 +246,7 @@ impl Session<'_> {
         self.fetch(profiles, None, priority).await.map(drop)
     }
 
-    /// Whether the stream's own queries have the profile and the requests of this person.
+    /// Whether the stream's own queries cover this person's profile, and their requests to delete or to vanish.
     fn is_followed_here(&self, person: &PublicKey) -> bool {
         let config = &self.context.stream.config;
         // Only a timeline reads the profiles of the keys in `follow`.

@@ -51,7 +51,8 @@ impl<'s> AnswerSelection<'s> {
 
     /// How an event that the filter does not select belongs to the stream.
     pub async fn relation(&mut self, event: &Event, seq: Seq) -> Result<Relation, StoreError> {
-        // Its targets are deleted by now, and may have been sent.
+        // A request to delete or to vanish is always context: its targets may have been sent, and can no longer be
+        // looked up.
         if kinds::is_request(event.kind) {
             return Ok(Relation::Context);
         }

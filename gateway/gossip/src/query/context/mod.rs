@@ -1,10 +1,11 @@
-//! Brings the context of a topic's notes that is older than the window of reconciliation.
+//! Fetches old context for a topic's notes, such as the note that a reply answers. Reconciliation brings only recent events.
 //!
-//! A gateway streams a want list to each neighbor. The neighbor lists what it has, and later what it gets. So
-//! context passes any number of hops, in any order of arrival, without polling.
+//! A gateway sends each neighbor a want list: the context that its notes lack. The neighbor lists the wanted events that
+//! it has, and later those that arrive. Wants are not forwarded. The neighbor has the same notes, so it asks its own
+//! neighbors for the same events. In this way, context travels any number of hops without polling.
 
 pub(super) mod receiver;
 mod sender;
 
-/// Wants on one stream. Both sides keep a hash of each.
+/// The limit on the entries of one want list. Both sides keep a hash of each entry.
 const MAX_WANTS: usize = 100_000;

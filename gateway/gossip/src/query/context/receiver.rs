@@ -42,7 +42,8 @@ const MIN_LOOKBACK: f64 = 1_000.0;
 const MAX_LOOKBACK: f64 = 100_000.0;
 /// Log entries for all lookbacks in a day. Beyond that, each gets the minimum.
 const DAILY_LOOKBACK: f64 = 300_000.0;
-/// A stream names the window of reconciliation, which moves once a day.
+/// The QUIC stream is replaced after this time. Its opening names the start of the reconciliation window, and that
+/// start moves once a day.
 const STREAM_TTL: Duration = Duration::from_secs(86_400);
 /// Time between two checks for further shared topics.
 const SCOPE_INTERVAL: Duration = Duration::from_secs(15);
@@ -65,7 +66,7 @@ async fn retry_refused(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
     loop {
         // An error means that releases were missed. The sender lives as long as the pipeline.
         let _ = releases.recv().await;
-        // The releases of this time share one attempt.
+        // Wait for further refusals to end, so that one fetch covers all their events.
         sleep(MIN_BACKOFF).await;
         releases = releases.resubscribe();
         let listed = std::mem::take(&mut *refused.lock());
@@ -210,12 +211,13 @@ impl WantList<'_> {
     fn wants_of(&self, event: &Event) -> Vec<Want> {
         let mut wants = Want::all_of(event);
         if event.created_at >= self.since {
-            // Only an address has answers that are older than the event.
+            // Replies and reactions that name this event's id are newer than it, so reconciliation brings them. Only
+            // those that name its address can be older.
             wants.retain(|want| !matches!(want, Want::Answers(Reference::Id(_))));
         } else if self.neighbor.requester.ingest.budgets().class_of(&event.pubkey)
             == Class::Stranger
         {
-            // It is context itself, which must not bring further notes.
+            // A stranger's old event is itself context, and must not bring further notes. Ask only for the profile.
             wants.retain(|want| context::profile(event.pubkey).contains(want.reference()));
         }
         wants

@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// Wants that are looked up between two checks of the quota. One may have thousands of answers.
+/// Wants that are looked up between two checks of the quota. One want may match thousands of replies and reactions.
 const WANTS_PER_READ: usize = 50;
 
 impl Responder {

@@ -77,7 +77,7 @@ impl Members {
         Some(coverage)
     }
 
-    /// Has all members of a topic list all authors again, for `topic sync`.
+    /// Asks all members of a topic again for the events of all wanted authors, for `topic sync`.
     pub fn ask_now(&self, topic: &TopicName) {
         if let Some(table) = self.tables.lock().get_mut(topic) {
             self.requester.wanted.send_modify(|wanted| {

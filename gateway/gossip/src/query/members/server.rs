@@ -27,7 +27,8 @@ const MAX_PER_PEER: usize = 2;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct MemberServer {
-    /// Neighbors have another responder, so that members cannot use up their share of the store's time.
+    /// Separate from the responder for neighbors, so that other members cannot use up the neighbors' share of the
+    /// store's time.
     responder: Responder,
     stack: Arc<StackHandle>,
     permits: ConnectionLimiter,

@@ -28,7 +28,8 @@ pub(super) struct Session {
     /// The member's topics, each with its current pass.
     passes: BTreeMap<TopicName, u64>,
     wanted: Wanted,
-    /// The version after which authors are asked for; `None` for a neighbor in all these topics.
+    /// The member is asked for the authors whose version in `wanted` is above this one. `None` if it is a neighbor in
+    /// all these topics, and so is asked for no authors.
     since: Option<u64>,
     /// The ids that the member may still list.
     quota: usize,

@@ -58,7 +58,7 @@ pub struct Member {
     pub answered: u64,
     /// The last pass in which it has named its neighbors.
     pub pass: u64,
-    /// A neighbor answers in its rounds, so a session asks only for its neighbors.
+    /// A neighbor lists events in the rounds of `follows.rs`, so a session asks it only to name its own neighbors.
     pub is_neighbor: bool,
     pub has_round_failed: bool,
     pub has_left: bool,
@@ -146,7 +146,8 @@ impl MemberTable {
         self.members.values().filter(|member| !member.is_neighbor).count()
     }
 
-    /// Records a member. In a full table, it replaces one that keeps failing, or is only counted.
+    /// Records a member. In a full table, a new member replaces one that keeps failing. If there is none, the new
+    /// member is only counted in `over_limit`.
     pub fn add(&mut self, id: EndpointId, now: Instant) -> Option<&mut Member> {
         let is_new = !self.members.contains_key(&id);
         if is_new && self.further() < MAX_FURTHER {

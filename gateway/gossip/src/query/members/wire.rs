@@ -33,7 +33,8 @@ pub async fn read<T: DeserializeOwned>(receive: &mut RecvStream) -> Result<T, Wi
     postcard::from_bytes(&bytes).map_err(|_| WireError::Malformed("a list of topics or members"))
 }
 
-/// Selects the addresses that are sent to a peer, or taken from it: private ones only if it is connected over one.
+/// Selects the addresses that are sent to a peer, or accepted from it. Private IP addresses pass only if the peer
+/// itself is connected over a private address.
 pub fn filter(stack: &StackHandle, peer: &EndpointId, member: EndpointAddr) -> EndpointAddr {
     let paths = stack.connection_tracker().addresses(peer);
     let is_local =

@@ -1,6 +1,6 @@
 //! Fetches the files of a plugin on a schedule, and saves the last good copy of each.
 //!
-//! The plugin chooses neither the URLs nor the times. So it cannot use downloads to reveal anything about events.
+//! A running plugin can change neither the URLs nor the times. So it cannot use downloads to reveal any event.
 
 use std::{
     fs,

@@ -17,7 +17,7 @@ use crate::{
     wasm::{capabilities::jobs::JobCall, instance::Instance},
 };
 
-/// With the timer, eight run at once.
+/// The limit on concurrent jobs of one plugin. Its timer can add an eighth call.
 const MAX_RUNNING: usize = 7;
 const MAX_WAIT_S: u64 = 86_400;
 
@@ -129,7 +129,7 @@ impl Work {
         ingest.end_wait(&**store, event.id, &queue.name, verdict).await
     }
 
-    /// Calls the plugin for a job, or without one for the timer. Verdicts from before a failure still count.
+    /// Calls the plugin for a job, or for its timer if `job` is `None`. Verdicts from before a failure still count.
     async fn call(&self, job: Option<String>, waiting: &[PendingReview], idle: &Idle) -> JobCall {
         let what = job
             .as_ref()

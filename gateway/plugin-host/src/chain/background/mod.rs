@@ -40,7 +40,7 @@ struct Work {
 }
 
 impl PluginChain {
-    /// Runs the background work of plugins until it is dropped.
+    /// Runs the background work of plugins until the returned future is dropped.
     pub fn run_background(
         &self,
         ingest: Ingest,
@@ -103,9 +103,10 @@ impl Background {
                         queue.push(job);
                     }
                 }
-                // The plugin is broken, and may run again.
+                // The plugin is broken but may be repaired, so its events keep waiting.
                 _ if entry.manifest().is_none() => {}
-                // This version has no jobs, or other rights to private events. So the operator decides.
+                // The plugin now has no jobs, or its rights to private events have changed. The job will never run,
+                // so the operator decides about the events.
                 _ => self.end_waits(&namespace, &job, JobVerdict::Review).await?,
             }
         }
@@ -123,7 +124,7 @@ impl Background {
         loop {
             let page = self.store.waiting_for(namespace, job).await?;
             let oldest = page.first().map(|held| held.event.id);
-            // An event that could not be stored is still there, and waits for the next search.
+            // Stops if there is no progress: an event that could not be stored waits for the next `find_waiting`.
             if oldest.is_none() || oldest == previous_oldest {
                 return Ok(());
             }

@@ -43,7 +43,7 @@ impl Package {
         }
     }
 
-    /// Fails if the data could not be read. That matters only for copying it, so reading the package does not fail.
+    /// Fails if the data could not be read. Reading the package defers this error: only copying needs the data.
     pub(super) fn check_data(&self) -> Result<(), InstallError> {
         match &self.data_error {
             Some(why) => Err(InstallError::Invalid(why.clone())),

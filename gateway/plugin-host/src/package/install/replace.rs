@@ -48,7 +48,7 @@ impl Package {
             return Err(InstallError::NoPrevious(id.to_owned()));
         }
         let Some(record) = Record::read(&folder) else {
-            // Its settings may be the operator's.
+            // Its `[config]` may have been edited, so it must not count as the package's defaults.
             let package = Self::read(&folder)?;
             let record = Record { config: None, ..package.record };
             return Ok(Self { record, is_previous: true, ..package });
@@ -58,7 +58,7 @@ impl Package {
             Self::new(manifest, text, Content::Program, None)
         } else {
             let component = read_component(&folder.join(&manifest.file))?;
-            Self::whole(text, manifest, component, &folder)?
+            Self::of_component(text, manifest, component, &folder)?
         };
         // Without the files that were added later, which can have any size.
         let paths = record.files.keys().map(Path::new).filter(|path| folder.join(path).exists());
@@ -67,7 +67,8 @@ impl Package {
         Ok(Self { record, files, folder, is_previous: true, ..package })
     }
 
-    /// Takes over the operator's choices from the version in this folder. Returns those that make a difference.
+    /// Takes over the operator's choices from the version in this folder. Returns the names of those that differ
+    /// from this package.
     ///
     /// # Errors
     /// When the new manifest does not allow them, or the folder is unreadable.
@@ -122,7 +123,7 @@ impl Package {
         Ok(kept)
     }
 
-    /// Takes over the installed settings. Returns whether that makes a difference.
+    /// Takes over the installed settings. Returns whether they differ from those of this package.
     fn inherit_config(&mut self, installed: &str, record: &Record) -> Result<bool, InstallError> {
         let defaults = record.config.as_ref().zip(self.record.config.as_ref());
         let Some(text) = manifest::with_config_of(installed, &self.text, defaults) else {
@@ -135,8 +136,10 @@ impl Package {
         Ok(true)
     }
 
-    /// Keeps what a program or its operator has written, unless it is code that the package brings. Of a
-    /// component's folder, only the data counts. Returns the top-level names of what is kept.
+    /// Keeps the files that the operator or the plugin has added or changed, and returns their top-level names.
+    ///
+    /// For a component, that applies only within its folder `data`. For a program, the package's code replaces even
+    /// edited files.
     fn inherit_files(
         &mut self,
         folder: &Path,
@@ -156,7 +159,7 @@ impl Package {
                 path == Path::new(manifest::FILE_NAME) || path == Path::new(choices::RECORD);
             let is_new_code =
                 is_program && self.files.iter().any(|file| file.path == path && is_code(file));
-            if is_of_gateway || is_new_code || record.has_file(folder, &path) {
+            if is_of_gateway || is_new_code || record.is_unmodified(folder, &path) {
                 continue;
             }
             self.files.retain(|file| !file.path.starts_with(&path));
@@ -171,7 +174,7 @@ impl Package {
         Ok(Vec::from_iter(names))
     }
 
-    /// Links a file, so that nothing is lost that the old process still writes. A shadow gets a copy.
+    /// Keeps a file by a hard link, because the old program may still be writing to it. A shadow gets a copy.
     pub(super) fn keep_file(&self, from: &Path, to: PathBuf) -> io::Result<PathBuf> {
         if let Some(parent) = to.parent() {
             fs::create_dir_all(parent)?;

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use nostr_gateway_sys::clock;
 use parking_lot::Mutex;
 use wasmtime::{
@@ -31,7 +30,7 @@ const MAX_RESOURCES: usize = 128;
 /// These limit the work of one host function, which the deadline cannot interrupt.
 const MAX_RANDOM_BYTES: u64 = 1 << 20;
 const MAX_WRITE_BYTES: usize = 4_096;
-/// How much of standard error explains a trap.
+/// How many of the last bytes of standard error are kept to explain a trap.
 const LAST_ERROR_BYTES: usize = 450;
 
 pub fn link(linker: &mut Linker<Host>) -> Result<()> {

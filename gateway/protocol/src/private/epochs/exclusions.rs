@@ -16,8 +16,8 @@ use crate::private::{
     roster::{Header, RosterHash},
 };
 
-/// A roster has a field `since` for each member. A value up to this is not a time, but counts how often an admin has
-/// lifted the member's exclusion. So earlier releases can still read such a roster.
+/// A roster has a field `since` for each member. A value up to this limit is not a time, but counts how often an admin
+/// has lifted the member's exclusion. The count needs no new field, so earlier releases can still read the roster.
 const MAX_LIFTS: u64 = 65_535;
 
 /// The roster that has excluded a member.
@@ -26,7 +26,7 @@ pub struct Exclusion {
     pub epoch: u64,
     pub issued_at: u64,
     roster: RosterHash,
-    /// The member's lifts before this exclusion. A roster with more has lifted it.
+    /// How often earlier exclusions of the member were lifted. A roster with a higher count lifts this exclusion.
     lifts: u64,
 }
 
@@ -140,8 +140,8 @@ impl Epochs {
         }
     }
 
-    /// Handles an exclusion that only the old chain has, and whose member this gateway does not know. Headers do not
-    /// name that member, so it may be any that only the new chain lists.
+    /// Handles an exclusion that only the old chain has, if this gateway does not know which member it removed. Roster
+    /// headers do not name that member, so every member that only the new chain lists is recorded as excluded.
     fn record_lost_exclusions(&mut self, old: &Chain, new: &Chain) {
         let Some((roster, header)) = old.exclusions_since(new).next() else { return };
         if self.exclusions.values().any(|known| known.roster == roster) {

@@ -26,7 +26,7 @@ impl Epochs {
         self.admissions.values()
     }
 
-    /// The state after a restore. `self` is that of the backup, and `aside` the one that it has replaced.
+    /// The state after a restore. `self` is the backup's state, and `aside` the state before the restore.
     pub fn after_restore(self, aside: Option<Self>) -> Self {
         if let Some(aside) = aside
             && aside.topic == self.topic
@@ -40,7 +40,7 @@ impl Epochs {
         Self { is_unconfirmed: has_roster || self.is_unconfirmed, ..self }
     }
 
-    /// Joins by what a member has answered to [`Self::admit_admin`]. The key of the invite is the admin key.
+    /// Joins with the epoch and secret from a member's [`Self::admit_admin`]. `invite` holds them, and the admin key.
     pub fn recover(me: MemberId, invite: &Invite) -> Self {
         Self { admin: Some(invite.key.clone()), is_unconfirmed: true, ..Self::accept(me, invite).0 }
     }
@@ -63,9 +63,9 @@ impl Epochs {
 
     /// Whether these members, met since a restore, confirm the roster.
     ///
-    /// It takes two, because one may be the excluded member. In a topic of two, the other one is the admin, and is
-    /// enough. Members never confirm an admin: they may all be gateways of one excluded person, and the admin would
-    /// sign their roster again.
+    /// An admin's roster is never confirmed this way: the members may all be gateways of one excluded person, and the
+    /// admin would sign their roster again. Any other gateway needs two members, because one may be the excluded
+    /// member. In a topic of two, the only other member is the admin, and is enough.
     pub fn is_confirmed_by(&self, met: &BTreeSet<MemberId>) -> bool {
         let Some(roster) = self.roster() else { return false };
         if self.is_admin() || self.is_recovered() {
@@ -85,8 +85,8 @@ impl Epochs {
         vec![Output::Persist]
     }
 
-    /// Goes on with the present members, except those to `remove`. An admin also lifts the exclusion of those to
-    /// `keep` for the other members. After a refusal nothing has changed.
+    /// Confirms the present members, except those in `remove`, and forgets the exclusions of those in `keep`. An admin
+    /// also signs a roster that lifts these exclusions at all other members. A refusal changes nothing.
     pub fn confirm(
         &mut self,
         remove: BTreeSet<MemberId>,
@@ -111,7 +111,7 @@ impl Epochs {
         out: &mut Vec<Output>,
     ) -> Result<(), Refusal> {
         self.exclusions.retain(|id, _| !keep.contains(id));
-        // An admin signs a roster that has the lifts, and after a recovery its own new machine.
+        // An admin signs a roster that records the lifted exclusions and, after a recovery, lists its new machine.
         if self.is_admin() && (!keep.is_empty() || !self.is_member(self.me)) {
             let mut body = self.folded(moment.now)?;
             body.members.entry(self.me).or_insert(moment.now);

@@ -1,5 +1,5 @@
 //! Saves the account, the certificate and the times of orders. The library loads the account right before it
-//! orders, so that is where an order waits for its time.
+//! orders a certificate, so loading the account waits until the next order is allowed.
 
 use std::{
     collections::HashMap, convert::Infallible, fs::File, io::Write, path::PathBuf, sync::Arc,
@@ -120,7 +120,7 @@ impl Cache {
     async fn begin_order(&self) {
         self.wait_for_limits().await;
         self.wait_for_server().await;
-        // It counts as failed until its certificate comes, so that a crash counts too.
+        // The order is saved as failed until its certificate arrives, so that a crash also counts against the limits.
         self.change_orders(|orders| orders.failed.push(unix_now())).await;
     }
 

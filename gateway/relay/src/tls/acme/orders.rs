@@ -26,7 +26,7 @@ impl Orders {
     /// When the next order may begin, given the lifetime of the present certificate.
     pub fn next(&self, lifetime_s: Option<u64>) -> u64 {
         let after_issue = match lifetime_s {
-            // With a wrong clock, even a new certificate seems due for renewal.
+            // Waits a third of the lifetime, because with a wrong clock even a new certificate seems due for renewal.
             Some(lifetime_s) => earliest(&self.issued, 1, lifetime_s / 3),
             None => earliest(&self.issued, MAX_IN_PERIOD, WEEK_S),
         };

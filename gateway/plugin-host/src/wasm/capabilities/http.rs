@@ -104,13 +104,17 @@ fn domain(url: &Url) -> String {
 /// The public suffix list also has the suffixes of hosting companies, like `github.io`. These count as one domain,
 /// because their subdomains lead to the same servers.
 fn registered_domain(name: &str) -> &str {
-    // From the shortest ending to the longest: `uk`, `co.uk`, `example.co.uk`.
-    let mut endings = name.rmatch_indices('.').map(|(dot, _)| &name[dot + 1..]);
     let is_of_registry = |ending: &str| {
         let suffix = psl::suffix(ending.as_bytes());
         suffix.is_some_and(|suffix| suffix == ending && suffix.typ() != Some(psl::Type::Private))
     };
-    endings.find(|ending| !is_of_registry(ending)).unwrap_or(name)
+    let mut domain = name;
+    while let Some((_, parent)) = domain.split_once('.')
+        && !is_of_registry(parent)
+    {
+        domain = parent;
+    }
+    domain
 }
 
 /// For each domain, the time up to which all plugins together have used its rate.
@@ -222,6 +226,7 @@ mod tests {
             ("a.example.co.uk", "example.co.uk"),
             ("a.example.me.uk", "example.me.uk"),
             ("a.example.edu.au", "example.edu.au"),
+            ("a.example.kent.sch.uk", "example.kent.sch.uk"),
             ("a.b.net.de", "net.de"),
             ("a.github.io", "github.io"),
             ("a.b.test", "b.test"),

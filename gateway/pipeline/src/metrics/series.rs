@@ -86,7 +86,7 @@ impl Metrics {
             (&self.syncs, SYNC_RESULTS),
             (&self.sync_bytes, &["events in", "events out", "ids in", "ids out"]),
             (&self.sync_events, &["fetched", "gone there", "offered"]),
-            (&self.violations, &["answer", "comparison", "forged", "promise", "request"]),
+            (&self.violations, &["answer", "comparison", "file", "forged", "promise", "request"]),
         ];
         for (family, causes) in by_cause {
             for cause in causes {

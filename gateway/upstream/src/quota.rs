@@ -78,10 +78,15 @@ impl DailyQuota {
                 used.saved += used.unsaved;
                 std::mem::take(&mut used.unsaved)
             };
-            let saved = self.store.add_to_quota(self.name.clone(), day, bytes).await?;
+            let saved = self.store.add_to_quota(self.name.clone(), day, bytes).await;
             let mut used = self.used.lock();
+            if saved.is_err() {
+                // The bytes are still unsaved, and the next call must add them to the store's count.
+                used.saved = used.saved.saturating_sub(bytes);
+                used.unsaved += bytes;
+            }
+            used.saved = saved?;
             used.day = day;
-            used.saved = saved;
         }
         let used = self.used.lock();
         Ok(self.max.saturating_sub(used.saved + used.unsaved))

@@ -26,6 +26,7 @@ pub const PRIVATE_TOPIC: &str = "den";
 pub struct Gateway {
     pub streams: Arc<Streams>,
     pub setup: Arc<StreamSetup>,
+    pub store: Arc<Store>,
     _data_dir: TempDir,
 }
 
@@ -102,7 +103,7 @@ impl Gateway {
             metrics,
             tasks: Tasks::new(),
         });
-        Self { streams, setup, _data_dir: data_dir }
+        Self { streams, setup, store, _data_dir: data_dir }
     }
 
     /// Applies these `[[upstream]]` tables.

@@ -26,3 +26,16 @@ async fn a_count_is_saved_under_its_name_once_it_exceeds_a_hundredth_of_the_limi
     }
     assert_eq!(load("b").left().await.unwrap(), 1_000);
 }
+
+#[tokio::test(start_paused = true)]
+async fn bytes_that_could_not_be_saved_are_saved_again() {
+    let gateway = Gateway::start().await;
+    let config = serde_json::from_value(json!({"name": "s", "urls": []})).unwrap();
+    let quota = DailyQuota::new(&config, "a", 1_000, gateway.setup.store.clone());
+    assert_eq!(quota.left().await, Ok(1_000));
+    gateway.store.close().await;
+    quota.charge(600);
+    assert!(quota.left().await.is_err());
+    assert!(quota.left().await.is_err(), "it has not tried again");
+    assert!(!quota.is_used_up(), "they count twice");
+}

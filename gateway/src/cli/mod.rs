@@ -172,7 +172,7 @@ enum Command {
     /// Covers clients, topics, relays and imports. The content of refused events is not kept. With or without
     /// a running gateway.
     Refused(refused::RefusedArgs),
-    /// Hide an event from this gateway's clients, search and streams
+    /// Hide an event and its reposts from this gateway's clients, search and streams
     ///
     /// It stays stored, and peers still get it. With or without a running gateway.
     Hide(Printed<Hide>),

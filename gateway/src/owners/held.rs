@@ -119,7 +119,8 @@ impl OwnerService {
         };
         let Some(stored) = self.setup.store.locate(id).await? else { return ended };
         let Placement { audience, is_from_relay, .. } = stored.placement;
-        let (event, origin) = (Arc::unwrap_or_clone(stored.event), Origin::unknown_client());
+        let event = Arc::unwrap_or_clone(stored.event);
+        let origin = Origin::unknown_client();
         if let Some(reason) = local {
             // Open subscriptions have not got it yet.
             if audience == Audience::Local(LocalReason::Waiting) {

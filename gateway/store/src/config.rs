@@ -26,8 +26,8 @@ section! {
         /// Write all pages of a commit to SQLite's write-ahead log at once, which is faster. With `false`,
         /// SQLite writes each page separately.
         batch_log_writes: bool = true, Switch;
-        /// Recent refusals that are kept for `nostr-gateway refused`. The same number of sporadic refusals is kept apart,
-        /// so that a flood cannot displace them. 0 records none and deletes `refusals.db`.
+        /// Recent refusals that are kept for `nostr-gateway refused`. The same number of sporadic refusals is kept
+        /// apart, so that a flood cannot displace them. 0 records none and deletes `refusals.db`.
         max_refusals: u64 = 100_000, Number(0, 10_000_000);
     }
 }

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use crate::UpstreamConfig;
 
-/// The count is saved whenever it has grown by this fraction of the limit, so a restart loses little.
-const UNSAVED_SHARE: u64 = 100;
+/// How often the count is saved on its way to the limit. A restart loses at most the bytes since the last save.
+const SAVES_PER_LIMIT: u64 = 100;
 const DAY_S: u64 = 86_400;
 
 pub struct DailyQuota {
@@ -31,7 +31,7 @@ impl DailyQuota {
     pub const REACHED: &str =
         "the daily limit for context is reached (rates.context_bytes_per_day)";
 
-    /// The bytes of context that are sent to `url`, or received if that is empty.
+    /// The bytes of context that are sent to `url`. With an empty `url`, those that are received from all relays.
     pub fn of_context(config: &UpstreamConfig, url: &str, store: Arc<dyn UpstreamStore>) -> Self {
         Self::new(config, url, config.rates.context_bytes_per_day, store)
     }
@@ -70,7 +70,7 @@ impl DailyQuota {
     pub async fn left(&self) -> Result<u64, StoreError> {
         let day = unix_now() / DAY_S;
         let before = *self.used.lock();
-        if before.day != day || before.unsaved > self.max / UNSAVED_SHARE {
+        if before.day != day || before.unsaved > self.max / SAVES_PER_LIMIT {
             // Moves the unsaved bytes to `saved` before the write, so that a concurrent call neither misses them nor
             // saves them again.
             let bytes = {

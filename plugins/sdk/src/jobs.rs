@@ -35,7 +35,8 @@ pub trait Background: EventFilter {
 /// Queues a job, in `evaluate` or `check`. A restart forgets it.
 ///
 /// # Errors
-/// Fails if the job is too long, the queue is full, or the event is stored or outgoing.
+/// Fails if the job is too long or the queue is full. Also fails while the plugin evaluates an event that is already
+/// stored, or one that is being sent.
 pub fn queue(job: &str) -> Result<(), Error> {
     jobs::queue(job)
 }

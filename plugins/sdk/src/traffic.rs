@@ -19,7 +19,7 @@ pub fn is_local_signer_or_wallet(event: &Event, context: &Context) -> bool {
     let is_message = is_signer_or_wallet(event.kind);
     let is_loopback = |address: &str| address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     match context.origin.kind {
-        // Stored events have no address.
+        // A stored event that is evaluated again has no address, and counts as local.
         OriginKind::Client => {
             (is_message || event.kind == WALLET_INFO)
                 && context.address.as_deref().is_none_or(is_loopback)

@@ -24,7 +24,8 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// Returns `None` for a text whose repetition means nothing, like a greeting.
+    /// Returns `None` for a text whose repetition means nothing, like a greeting. `content_bytes` is the length of the
+    /// event's whole content, including the links and identifiers that `text` lacks.
     pub fn new(text: &str, link: Option<&str>, content_bytes: usize) -> Option<Self> {
         let (hashes, letters) = split(text);
         // Only texts with the same salt can share an anchor. For a short text, that is its link.
@@ -45,8 +46,9 @@ impl Fingerprint {
         (words.len() >= min_words).then_some(Self { words, anchors })
     }
 
-    /// A fingerprint that matches only texts of the same author, so that other keys cannot displace its copies. It is
-    /// for texts that are sent to people. All pages of a site count as one link here, and a link needs no text.
+    /// Returns a fingerprint for a text that is sent to people. It matches only texts of the same author, so other
+    /// keys cannot push the remembered copies out. All pages of a site count as one link here, and a link without
+    /// text gets a fingerprint, too.
     pub fn of_author(
         author: &str,
         text: &str,

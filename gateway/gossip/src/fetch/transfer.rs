@@ -45,7 +45,8 @@ pub struct Transfer<'a, T> {
     peer: EndpointId,
     response: BoxStream<'static, Result<ResponseItem, WireError>>,
     timer: Pin<Box<Sleep>>,
-    /// The events that the pipeline has not decided yet. The caller must await them after the response, also if it failed.
+    /// The events that the pipeline has not decided yet. The caller must await them after the response, also if it
+    /// failed.
     pub submissions: FuturesUnordered<BoxFuture<'a, T>>,
     /// Requested ids that were neither sent nor reported as discarded.
     pub unsent: HashSet<EventId>,

@@ -74,7 +74,8 @@ impl PrivateTopic {
         self.pause().is_none()
     }
 
-    /// Whether this gateway may fetch from members. One that is back from a backup fetches the history while it is paused.
+    /// Whether this gateway may fetch from members. One that is back from a backup fetches the history while it is
+    /// paused.
     pub fn may_request(&self) -> bool {
         self.epochs.load().is_unconfirmed() || self.is_confirmed()
     }

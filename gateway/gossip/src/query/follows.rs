@@ -4,30 +4,18 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use nostr_gateway_protocol::{Event, PublicKey};
-use nostr_gateway_sys::{backoff::Backoff, clock::unix_now};
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use nostr_gateway_sys::clock::unix_now;
+use tokio::{sync::watch, time::sleep};
 
 use super::{
-    Members,
-    members::RoundState,
     requester::{Neighbor, Purpose, failure},
     wanted::Wanted,
     wire::{ListChange, Query, Status},
 };
 use crate::fetch::wire::WireError;
 
-/// Half of the promised ten minutes, so that one round may fail.
-const ROUND_INTERVAL: Duration = Duration::from_secs(300);
-/// Time between two rounds while the follows keep changing.
-const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(250);
-/// Delays after a failure. The longest is long, because each attempt sends the whole list.
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
 /// Time between two checks for disk space, and before a busy neighbor is asked again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Ids that a neighbor may list: on a new connection, and more in each round. Listings are outside the budgets.
 pub const MAX_IDS_AT_FIRST: usize = 1_000_000;
 pub const MAX_IDS_PER_ROUND: usize = 10_000;
@@ -44,43 +32,6 @@ pub(super) struct Asked {
     once: Vec<PublicKey>,
 }
 
-pub(super) async fn run(neighbor: &Neighbor, members: &Members) {
-    let mut changes = neighbor.requester.wanted.subscribe();
-    let mut asked = Asked::default();
-    let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
-    let mut quota = MAX_IDS_AT_FIRST;
-    loop {
-        while !neighbor.may_ask() {
-            members.record_round(neighbor.peer, RoundState::Failed);
-            sleep(RETRY_INTERVAL).await;
-        }
-        let wanted = changes.borrow_and_update().clone();
-        let version = wanted.version();
-        members.record_round(neighbor.peer, RoundState::Pending);
-        let result = round(neighbor, &wanted, 0, Some(&changes), &mut asked, &mut quota).await;
-        drop(wanted);
-        let state = match result {
-            Ok(true) => RoundState::Answered { version },
-            Ok(false) => RoundState::Pending,
-            Err(_) => RoundState::Failed,
-        };
-        members.record_round(neighbor.peer, state);
-        quota = (quota + MAX_IDS_PER_ROUND).min(MAX_IDS_AT_FIRST);
-        if let Err(error) = result {
-            neighbor.report(&error);
-            // The neighbor has moved past the page that failed.
-            asked = Asked::default();
-            let requested = changes.wait_for(|wanted| wanted.requested > version);
-            let _ = timeout(backoff.next_delay(), requested).await;
-        } else {
-            backoff.reset();
-            sleep(MIN_ROUND_INTERVAL).await;
-            // The sender lives as long as the requester.
-            let _ = timeout(ROUND_INTERVAL, changes.changed()).await;
-        }
-    }
-}
-
 /// Lists and fetches the events of the authors that are wanted after version `since`. Returns whether the
 /// listing is complete.
 pub(super) async fn round(
@@ -91,7 +42,8 @@ pub(super) async fn round(
     asked: &mut Asked,
     quota: &mut usize,
 ) -> Result<bool, WireError> {
-    let (requester, authors) = (&neighbor.requester, wanted.since(since));
+    let requester = &neighbor.requester;
+    let authors = wanted.since(since);
     let is_new = asked.authors.is_none();
     if is_new && authors.is_empty() {
         return Ok(true);
@@ -142,7 +94,8 @@ pub(super) async fn round(
         // After a change, the next round sends it and continues the listing.
         let is_outdated = changes.is_some_and(|changes| changes.has_changed().unwrap_or(false));
         if status == Status::Complete || *quota == 0 || is_outdated {
-            (asked.authors, asked.version) = (Some(authors), wanted.version());
+            asked.authors = Some(authors);
+            asked.version = wanted.version();
             return Ok(status == Status::Complete);
         }
         query = Query::Follow(ListChange::default());

@@ -12,6 +12,7 @@ mod lookups;
 mod members;
 mod requester;
 mod responder;
+mod rounds;
 mod updates;
 mod wanted;
 mod wire;
@@ -162,7 +163,7 @@ fn spawn(neighbor: Neighbor, members: Arc<Members>, tasks: &Tasks) -> NeighborHa
     tasks.spawn("queries to a neighbor", async move {
         tokio::select! {
             () = token.cancelled() => {}
-            () = follows::run(&neighbor, &members) => {}
+            () = rounds::run(&neighbor, &members) => {}
             () = updates::receiver::run(&neighbor) => {}
             () = context::receiver::run(&neighbor) => {}
             () = lookups::run(&neighbor, wanted) => {}

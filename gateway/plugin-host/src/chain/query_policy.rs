@@ -33,7 +33,7 @@ impl PluginChain {
     /// Asks the plugins in the order of the chain. Each sees the filters as the previous ones have narrowed them.
     fn run_hooks(&self, mut query: ClientQuery) -> Result<Vec<Filter>, Reason> {
         let max_ms = self.shared.services.budget.as_millis() as u64;
-        for entry in self.generation().evaluates() {
+        for entry in self.generation().evaluators() {
             if !entry.checks_queries || !entry.applies_to.covers_query(&query) {
                 continue;
             }

@@ -66,7 +66,9 @@ pub struct Shared {
 #[derive(Default)]
 pub struct SourceStamps {
     pub folders: Vec<(PathBuf, Stamp)>,
+    /// The metadata of the grants file.
     pub grants: Stamp,
+    /// The content of that file.
     pub granted: Grants,
 }
 
@@ -95,7 +97,7 @@ impl Shared {
         }
     }
 
-    /// Applies changes of the chain and the owners to what is hidden. Cheap if there are none.
+    /// Updates which events are hidden, if the chain or the owners have changed. Cheap if they have not.
     pub fn update_hiding(&self) {
         if let Some(hider) = self.hider.get()
             && !self.requests.is_stopped()
@@ -124,7 +126,7 @@ impl Shared {
     }
 
     pub fn checks_queries(&self) -> bool {
-        self.current.load().evaluates().any(|entry| entry.checks_queries)
+        self.current.load().evaluators().any(|entry| entry.checks_queries)
     }
 
     /// Returns whether the chain has changed since this version. Cheap enough to call for each event.
@@ -148,11 +150,12 @@ impl Shared {
     /// Returns whether events in this direction must be evaluated. Always true for a stream with its own list
     /// of plugins, because these must all be available.
     pub fn evaluates(&self, direction: Direction<'_>) -> bool {
-        let has_scope = matches!(direction, Direction::ToUpstream(stream)
+        let lists_plugins = matches!(direction, Direction::ToUpstream(stream)
             if self.services.scopes.of(stream).is_some());
         let way = direction.into();
         let generation = self.current.load();
-        has_scope || generation.evaluates().any(|entry| entry.applies_to.directions.contains(&way))
+        lists_plugins
+            || generation.evaluators().any(|entry| entry.applies_to.directions.contains(&way))
     }
 
     pub fn workers(&self) -> usize {

@@ -14,7 +14,7 @@ pub struct ChainVersion {
 /// The place of a plugin in the chain. The first field that differs decides.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey {
-    /// Plugins with HTTP come last, because the others decide whether an event is public.
+    /// Plugins with HTTP may see only public events. They come last, because the others decide what is public.
     is_public_only: bool,
     /// Plugins with an unreadable manifest come first, because they reject all events anyway.
     order: Option<i32>,
@@ -31,13 +31,13 @@ impl ChainVersion {
     }
 
     /// Returns the enabled plugins that evaluate events.
-    pub fn evaluates(&self) -> impl Iterator<Item = &Arc<ChainEntry>> {
+    pub fn evaluators(&self) -> impl Iterator<Item = &Arc<ChainEntry>> {
         self.entries.iter().filter(|entry| entry.world.evaluates_events() && entry.is_on())
     }
 
     /// Returns the first of these ids for which no enabled plugin evaluates events.
     pub fn missing_plugin<'a>(&self, plugins: &'a [String]) -> Option<&'a String> {
-        plugins.iter().find(|id| !self.evaluates().any(|entry| entry.id == **id))
+        plugins.iter().find(|id| !self.evaluators().any(|entry| entry.id == **id))
     }
 
     /// Sorts the plugins into evaluation order. Of several with the same id, only the first one runs.

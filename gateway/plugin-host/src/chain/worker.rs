@@ -56,7 +56,7 @@ impl ChainWorker {
         }
         let mut before = mem::take(&mut self.slots);
         self.generation = self.shared.generation();
-        let filters = self.generation.evaluates();
+        let filters = self.generation.evaluators();
         self.slots = filters
             .map(|entry| match before.iter().position(|slot| Arc::ptr_eq(&slot.entry, entry)) {
                 Some(at) => before.swap_remove(at),
@@ -91,7 +91,7 @@ impl ChainWorker {
             progress.next += 1;
             let slot = match &progress.former {
                 None => self.slots.get_mut(at),
-                Some(former) => former.evaluates().nth(at).and_then(|entry| {
+                Some(former) => former.evaluators().nth(at).and_then(|entry| {
                     match self.slots.iter().position(|slot| Arc::ptr_eq(&slot.entry, entry)) {
                         Some(at) => self.slots.get_mut(at),
                         None => {

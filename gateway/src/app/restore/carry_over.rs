@@ -1,5 +1,5 @@
-//! Copies the state that a restore must not roll back, such as bans, from the previous data into the restored data.
-//! This happens before the gateway uses the network. `store/restore_rules.rs` declares which state that is.
+//! Copies the state that a restore must not roll back, such as removed members, from the previous data into the
+//! restored data. This happens before the gateway uses the network. `store/restore_rules.rs` declares that state.
 
 mod access;
 mod events;
@@ -35,10 +35,10 @@ const MARKER: &str = "restored";
 
 /// Adds the marker to an unpacked backup. If an earlier restore is unfinished, copies that restore's marker, because
 /// the folder that it names has the newest data.
-pub(super) fn schedule(data_dir: &Path, unpacked: &Path, aside: &str) -> io::Result<()> {
+pub(super) fn schedule(data_dir: &Path, unpacked: &Path, previous_folder: &str) -> io::Result<()> {
     files::write(
         &unpacked.join(MARKER),
-        &fs::read(data_dir.join(MARKER)).unwrap_or_else(|_| aside.into()),
+        &fs::read(data_dir.join(MARKER)).unwrap_or_else(|_| previous_folder.into()),
     )
 }
 
@@ -96,15 +96,16 @@ impl Merge<'_> {
             if is_later_state {
                 secrets.keep_inboxes().await?;
             }
-            let aside = gossip::PreviousTopics {
+            let previous = gossip::PreviousTopics {
                 topics: &previous_topics,
                 secrets: secrets.previous,
                 is_later_state,
                 knows_ids: private_ids.is_some(),
             };
-            unconfirmed = gossip::after_restore(topics.clone(), secrets.restored, aside).await?;
+            unconfirmed = gossip::after_restore(topics.clone(), secrets.restored, previous).await?;
         }
-        // The next step must know the joined topics, and adds left ones. So they are loaded before and after it.
+        // `joined` has the public topics. `keep_left_topics` reads it, and saves which private topics were left. So the
+        // topics are loaded before and after that step.
         rejoin(self.core).await?;
         let is_public = |name: &TopicName| self.core.joined.contains(name.as_str());
         gossip::keep_left_topics(&*topics, &previous_topics, is_public).await?;
@@ -156,14 +157,14 @@ impl Merge<'_> {
     /// Copies the tables whose rule needs no code of its own.
     async fn copy_rows(&self, is_later_state: bool) -> Result<(), StoreError> {
         for (table, rule) in TABLES {
-            let is_complete = match rule {
+            let replaces_all = match rule {
                 Rule::Kept(Step::Rows) if is_later_state => true,
                 Rule::Merged(Step::Rows) => false,
                 _ => continue,
             };
             let what = format!("table {table}");
             if let Some(rows) = self.read(&what, |aside| aside.rows(table)).flatten() {
-                self.core.store.put_rows(rows, is_complete).await?;
+                self.core.store.put_rows(rows, replaces_all).await?;
             }
         }
         Ok(())

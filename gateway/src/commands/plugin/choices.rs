@@ -1,4 +1,5 @@
-//! Sets the operator's choices for a plugin, such as its scope and limits, and keeps them across a change of its version.
+//! Sets the operator's choices for a plugin, such as its scope and limits, and keeps them across a change of its
+//! version.
 
 use std::path::{Path, PathBuf};
 

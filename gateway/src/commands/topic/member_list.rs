@@ -167,7 +167,8 @@ impl Members {
         text.extend(list.not_accepted.iter().chain(&list.paused).map(|why| format!("{why}\n")));
         text += &self.confirmation_advice();
         if list.catching_up {
-            text += "the topic has not caught up; answers to unknown events wait for that, or for `topic confirm --share-answers`\n";
+            text += "the topic has not caught up; answers to unknown events wait for that, \
+                     or for `topic confirm --share-answers`\n";
         }
         text
     }

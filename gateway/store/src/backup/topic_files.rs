@@ -40,7 +40,8 @@ pub(super) enum PutError {
     Database(#[from] rusqlite::Error),
 }
 
-/// Lists the completely transferred files of a data directory, with their sizes. Skips links, which may lead to a live database.
+/// Lists the completely transferred files of a data directory, with their sizes. Skips links, which may lead to a
+/// live database.
 pub(crate) fn list(data_dir: &Path) -> io::Result<Vec<ListedFile>> {
     let entries = match fs::read_dir(data_dir.join(FOLDER)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -80,8 +81,9 @@ pub(super) fn put(
     files: &[ListedFile],
     mut progress: impl FnMut(u64) -> ControlFlow<()>,
 ) -> Result<Added, PutError> {
-    backup.execute_batch("CREATE TABLE backup_chunks (hash BLOB NOT NULL, number INTEGER NOT NULL, content BLOB NOT NULL, \
-         PRIMARY KEY (hash, number)) STRICT",
+    backup.execute_batch(
+        "CREATE TABLE backup_chunks (hash BLOB NOT NULL, number INTEGER NOT NULL, \
+         content BLOB NOT NULL, PRIMARY KEY (hash, number)) STRICT",
     )?;
     let mut added = Added::default();
     for ListedFile { hash, path, .. } in files {

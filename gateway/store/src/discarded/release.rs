@@ -4,7 +4,8 @@
 //! keeps its `step` in the backoff, so an event that a plugin refuses again waits longer. Only when its author
 //! becomes known does the backoff start again.
 //!
-//! No index has the causes or authors, so finding rows is slow. A reader does that, and short writer commands change them.
+//! No index has the causes or authors, so finding rows is slow. A reader does that, and short writer commands
+//! change them.
 
 use nostr_gateway_pipeline::{DiscardReason, StoreError};
 use nostr_gateway_protocol::{EventId, TopicName};

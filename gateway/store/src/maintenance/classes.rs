@@ -274,7 +274,8 @@ impl Maintenance {
             let mut rows = select.query(params![until, CHUNK as u32, Pool::Existing as u8])?;
             while let Some(found) = rows.next()? {
                 let (row, origin, json): (i64, String, String) = found.try_into()?;
-                let (event, origin) = (event_rows::parse(&json)?, Origin::of_log_name(&origin));
+                let event = event_rows::parse(&json)?;
+                let origin = Origin::of_log_name(&origin);
                 let account = Account { pool, topic: origin.topic().cloned(), peer: None, key: 0 };
                 let account = budgets.account_for(&event.pubkey, account);
                 let cost = u32::try_from(budget::cost(&event)).ok();

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use nostr_gateway_pipeline::Span;
 use nostr_gateway_protocol::{Event, EventId, Filter, id_set::Difference};
 
-use super::{Backfill, BackfillError, Failed, Listing, listing::including, query::query};
+use super::{Backfill, BackfillError, Failed, Listing, probes::including, query::query};
 use crate::{
     intake::IntakeBatch,
     relay_query::QueryPart,

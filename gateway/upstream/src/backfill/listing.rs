@@ -9,7 +9,7 @@ use nostr_gateway_protocol::{Event, EventId, Filter, id_set::Difference};
 use super::{
     BackfillError,
     fetch::Delivery,
-    probes::{self, MIN_CAP, bounded, contains, second, widened},
+    probes::{self, MIN_CAP, bounded, contains, including, second, widened},
     query::{filters_per_request, query},
 };
 use crate::{
@@ -172,11 +172,4 @@ impl Listing {
         }
         filters
     }
-}
-
-/// Extends a span to a time.
-pub(super) fn including(span: Option<Span>, at: u64) -> Option<Span> {
-    Some(
-        span.map_or(second(at), |span| Span { from: span.from.min(at), until: span.until.max(at) }),
-    )
 }

@@ -42,6 +42,13 @@ pub(super) const fn second(at: u64) -> Span {
     Span { from: at, until: at }
 }
 
+/// Extends a span to a time.
+pub(super) fn including(span: Option<Span>, at: u64) -> Option<Span> {
+    Some(
+        span.map_or(second(at), |span| Span { from: span.from.min(at), until: span.until.max(at) }),
+    )
+}
+
 pub(super) const fn contains(span: Span, at: u64) -> bool {
     span.from <= at && at <= span.until
 }

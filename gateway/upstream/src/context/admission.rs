@@ -133,7 +133,8 @@ impl Session<'_> {
         Ok(posts.map(|event| event.author).collect())
     }
 
-    /// Counts an event for each target that it answers. Returns whether one of them has room for it, or it is wanted by name.
+    /// Counts an event for each target that it answers. Returns whether one of them has room for it, or it is
+    /// wanted by name.
     fn count_answer(
         &self,
         event: &Event,

@@ -222,7 +222,8 @@ impl<'s> AnswerSelection<'s> {
 }
 
 impl RelayPublisher {
-    /// Queues a page of the log, with its context. It is safe to cancel, because it changes nothing before its last wait.
+    /// Queues a page of the log, with its context. It is safe to cancel, because it changes nothing before its last
+    /// wait.
     pub(super) async fn take_with_context(&mut self, page: &[LogEntry]) -> Result<(), StoreError> {
         let RelayPublisherConfig { choice, reader, seen, context: Some(quota), .. } = &self.start
         else {

@@ -1,4 +1,5 @@
-//! Fetches old context for a topic's notes, such as the note that a reply answers. Reconciliation brings only recent events.
+//! Fetches old context for a topic's notes, such as the note that a reply answers. Reconciliation brings only
+//! recent events.
 //!
 //! A gateway sends each neighbor a want list: the context that its notes lack. The neighbor lists the wanted events that
 //! it has, and later those that arrive. Wants are not forwarded. The neighbor has the same notes, so it asks its own

@@ -49,7 +49,7 @@ pub struct Members {
     sessions: Mutex<LeakyBucket>,
 }
 
-/// How far a neighbor is in listing the followed authors. It does that in the rounds of `follows.rs`, not in sessions.
+/// How far a neighbor is in listing the followed authors. It does that in rounds (`rounds.rs`), not in sessions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RoundState {
     Pending,

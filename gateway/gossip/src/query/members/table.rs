@@ -58,7 +58,7 @@ pub struct Member {
     pub answered: u64,
     /// The last pass in which it has named its neighbors.
     pub pass: u64,
-    /// A neighbor lists events in the rounds of `follows.rs`, so a session asks it only to name its own neighbors.
+    /// A neighbor lists events in rounds (`rounds.rs`), so a session asks it only to name its own neighbors.
     pub is_neighbor: bool,
     pub has_round_failed: bool,
     pub has_left: bool,

@@ -91,7 +91,7 @@ impl Background {
         for (namespace, job) in self.store.awaited_jobs().await? {
             let id = Namespace::parse(&namespace).plugin;
             let chain = self.shared.generation();
-            let entry = chain.evaluates().find(|entry| entry.id == id && !entry.is_dry_run());
+            let entry = chain.evaluators().find(|entry| entry.id == id && !entry.is_dry_run());
             let Some(entry) = entry else {
                 // The plugin is off, so these events pass like new ones.
                 self.end_waits(&namespace, &job, JobVerdict::Release).await?;

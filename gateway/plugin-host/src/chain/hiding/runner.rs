@@ -84,7 +84,7 @@ impl Runner {
     fn step(&mut self, shared: &Shared, hider: &Hider, pass: &mut Pass) -> bool {
         self.drop_outdated(shared);
         let chain = shared.generation();
-        let entry = chain.evaluates().find(|entry| entry.id == pass.plugin);
+        let entry = chain.evaluators().find(|entry| entry.id == pass.plugin);
         let entry = entry.filter(|entry| entry.hiding().is_some());
         let Some(entry) = entry.filter(|_| !pass.is_done()) else { return false };
         pass.is_dry_run |= entry.is_dry_run();

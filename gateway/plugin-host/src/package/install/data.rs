@@ -51,21 +51,22 @@ impl Package {
         }
     }
 
-    /// Assembles the data as it will be installed in `dir`, so that the component is checked with it.
-    pub(super) fn stage_data(&mut self, dir: &Path) -> io::Result<()> {
+    /// Assembles the data as it will be installed in `plugins_dir`, so that the component is checked with it.
+    pub(super) fn stage_data(&mut self, plugins_dir: &Path) -> io::Result<()> {
         if self.files.is_empty() && self.kept_files.is_empty() {
+            // An empty path means that the plugin has no data.
             self.folder = PathBuf::new();
             return Ok(());
         }
-        let staged = temporary_folder(dir)?;
-        self.write_files(staged.path(), dir)?;
+        let staged = temporary_folder(plugins_dir)?;
+        self.write_files(staged.path(), plugins_dir)?;
         self.folder = staged.path().to_owned();
         self._temporary = Some(staged);
         Ok(())
     }
 
-    /// Writes the package's files and the kept ones into `folder`, for the owner of `dir`.
-    pub(super) fn write_files(&self, folder: &Path, dir: &Path) -> io::Result<()> {
+    /// Writes the package's files and the kept ones into `folder`, for the owner of `plugins_dir`.
+    pub(super) fn write_files(&self, folder: &Path, plugins_dir: &Path) -> io::Result<()> {
         let mut written = Vec::new();
         for file in &self.files {
             written.push(file.write(folder)?);
@@ -75,10 +76,10 @@ impl Package {
         }
         for path in written {
             if !path.is_symlink() {
-                give_to_owner_of(dir, &path)?;
+                give_to_owner_of(plugins_dir, &path)?;
             }
             for parent in path.ancestors().skip(1).take_while(|parent| *parent != folder) {
-                give_to_owner_of(dir, parent)?;
+                give_to_owner_of(plugins_dir, parent)?;
             }
         }
         Ok(())

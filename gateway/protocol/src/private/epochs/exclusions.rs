@@ -72,7 +72,7 @@ impl Epochs {
 
     /// Whether this gateway has seen a newer roster than its present one. Then nothing may be sent.
     pub fn is_outdated(&self) -> bool {
-        self.chain.is_some() && self.earlier_chain.is_some()
+        self.chain.is_some() && self.newer_chain.is_some()
     }
 
     /// Whether the endpoint was excluded by a roster that the present chain lacks.
@@ -85,10 +85,10 @@ impl Epochs {
     }
 
     /// Remembers rosters that this gateway had before, if they are the newest that it has seen.
-    pub(super) fn remember_chain(&mut self, earlier: Chain) {
-        let mut known = self.chain.iter().chain(&self.earlier_chain);
-        if known.all(|chain| is_newer(earlier.position(), chain.position())) {
-            self.earlier_chain = Some(earlier);
+    pub(super) fn remember_chain(&mut self, seen: Chain) {
+        let mut known = self.chain.iter().chain(&self.newer_chain);
+        if known.all(|chain| is_newer(seen.position(), chain.position())) {
+            self.newer_chain = Some(seen);
         }
     }
 
@@ -100,10 +100,10 @@ impl Epochs {
 
     /// Compares the known chains with the one that is about to become the present one.
     pub(super) fn record_exclusions(&mut self, new: &Chain) {
-        if let Some(earlier) = self.earlier_chain.take() {
-            self.compare_chains(&earlier, new);
-            if is_newer(earlier.position(), new.position()) {
-                self.earlier_chain = Some(earlier);
+        if let Some(seen) = self.newer_chain.take() {
+            self.compare_chains(&seen, new);
+            if is_newer(seen.position(), new.position()) {
+                self.newer_chain = Some(seen);
             }
         }
         if let Some(present) = self.chain.take() {
@@ -128,7 +128,8 @@ impl Epochs {
         for id in before.keys().chain(self.admissions.keys()) {
             let since = before.get(id).copied();
             // The new chain cannot have excluded a member that it never knew: an admin's machine whose recovery is
-            // not confirmed yet, or a member that only the old chain has listed after the fork.
+            // not confirmed yet, or a member that only the old chain has listed after the fork. In a recovery,
+            // the admin's key takes the place of an invite.
             let is_recovering =
                 self.admissions.get(id).is_some_and(|by| by.invite == self.topic.admin);
             let is_after_fork =

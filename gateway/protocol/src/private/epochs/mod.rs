@@ -171,7 +171,7 @@ pub struct Epochs {
     /// `None` until a member admits this gateway.
     chain: Option<Chain>,
     /// The rosters from before this gateway left the topic or was restored, while they are newer than `chain`.
-    earlier_chain: Option<Chain>,
+    newer_chain: Option<Chain>,
     /// The admission by which this gateway joined.
     admission: Option<Admission>,
     /// At most [`MAX_HELD`].
@@ -211,7 +211,7 @@ impl Epochs {
             topic_key,
             admin: Some(admin),
             chain: Some(chain),
-            earlier_chain: None,
+            newer_chain: None,
             admission: None,
             held: vec![held],
             admissions: BTreeMap::new(),
@@ -234,7 +234,7 @@ impl Epochs {
             topic_key: topic_key.clone(),
             admin: None,
             chain: None,
-            earlier_chain: None,
+            newer_chain: None,
             admission: Some(Admission::sign(topic, key, me)),
             held: vec![Held { id, secret: secret.clone(), until: None }],
             admissions: BTreeMap::new(),

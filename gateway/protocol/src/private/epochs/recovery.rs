@@ -93,7 +93,7 @@ impl Epochs {
         keep: &BTreeSet<MemberId>,
         moment: &mut StepContext<'_>,
     ) -> Vec<Output> {
-        let mut next = Self { is_unconfirmed: false, earlier_chain: None, ..self.clone() };
+        let mut next = Self { is_unconfirmed: false, newer_chain: None, ..self.clone() };
         let mut out = Vec::new();
         if let Err(refusal) = next.apply_confirmation(remove, keep, moment, &mut out) {
             return vec![Output::Refused(refusal)];

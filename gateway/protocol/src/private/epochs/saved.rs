@@ -37,7 +37,7 @@ pub const MAX_SECRET_BYTES: usize = 2 + 32 + 32 + 1 + MAX_HELD * (8 + 32 + 9);
 impl Epochs {
     /// Returns the part for the database: rosters, admissions and public keys.
     pub fn open_state(&self) -> Vec<u8> {
-        let version = match self.earlier_chain {
+        let version = match self.newer_chain {
             Some(_) => OPEN_VERSION_WITH_EARLIER_CHAIN,
             None => OPEN_VERSION,
         };
@@ -55,7 +55,7 @@ impl Epochs {
         write_admissions(&admissions, &mut out);
         write_count(self.pending_actions.len(), &mut out);
         self.pending_actions.iter().for_each(|action| action.write(&mut out));
-        if let Some(chain) = &self.earlier_chain {
+        if let Some(chain) = &self.newer_chain {
             write_chain(chain, &mut out);
         }
         out
@@ -88,7 +88,7 @@ impl Epochs {
             return;
         }
         self.is_unconfirmed |= saved.is_unconfirmed && self.chain.is_none();
-        for chain in saved.chain.into_iter().chain(saved.earlier_chain) {
+        for chain in saved.chain.into_iter().chain(saved.newer_chain) {
             self.remember_chain(chain);
         }
     }
@@ -176,7 +176,7 @@ impl Epochs {
             chain,
             admissions,
             pending_actions,
-            earlier_chain,
+            newer_chain,
         } = OpenState::read(open)?;
         if admission.is_some_and(|one| one.member != me || !one.is_valid(&topic)) {
             return Err(Malformed);
@@ -188,7 +188,7 @@ impl Epochs {
             topic_key,
             admin,
             chain,
-            earlier_chain,
+            newer_chain,
             admission,
             held,
             admissions: BTreeMap::new(),
@@ -233,7 +233,7 @@ struct OpenState {
     chain: Option<Chain>,
     admissions: Vec<Admission>,
     pending_actions: Vec<AdminAction>,
-    earlier_chain: Option<Chain>,
+    newer_chain: Option<Chain>,
 }
 
 impl OpenState {
@@ -246,7 +246,7 @@ impl OpenState {
         let count = usize::from(reader.u16()?);
         let pending_actions =
             (0..count).map(|_| AdminAction::read(&mut reader)).collect::<Result<_, _>>()?;
-        let earlier_chain = match open.first() {
+        let newer_chain = match open.first() {
             Some(&OPEN_VERSION_WITH_EARLIER_CHAIN) => Some(read_chain(&topic, &mut reader)?),
             _ => None,
         };
@@ -259,7 +259,7 @@ impl OpenState {
             chain,
             admissions,
             pending_actions,
-            earlier_chain,
+            newer_chain,
         })
     }
 }

@@ -134,3 +134,25 @@ async fn a_web_clients_new_note_is_delivered_although_the_timeline_has_fetched_i
     let mut global = RawClient::connect(&scene.gateway.topic_url("global")).await;
     assert_eq!(global.stored_ids(&[json!({"kinds": [1]})]).await, [mention.id.to_hex()]);
 }
+
+#[tokio::test]
+async fn a_corrected_relay_of_the_timeline_is_also_corrected_for_the_outbox() {
+    let gateway = GatewayBuilder::new(GATEWAY, "corrected").start().await;
+    let key = Keys::generate().public_key().to_hex();
+    let wrong = ScriptedRelay::start(Script::default()).await;
+    let right = ScriptedRelay::start(Script::default()).await;
+    let outbox_relays_after = async |flags: &[&str]| {
+        let command = [&["timeline", "on", &key], flags].concat();
+        gateway.command_after_edit(&command).await.assert_success();
+        let text = std::fs::read_to_string(gateway.config_file()).unwrap();
+        let config: toml_edit::DocumentMut = text.parse().unwrap();
+        let urls = config["outbox"]["discover"].as_array().unwrap().iter();
+        Vec::from_iter(urls.map(|url| url.as_str().unwrap().trim_end_matches('/').to_owned()))
+    };
+    assert_eq!(outbox_relays_after(&["--relay", &wrong.url(), "--outbox"]).await, [wrong.url()]);
+    assert_eq!(outbox_relays_after(&["--relay", &right.url()]).await, [right.url()]);
+
+    // An outbox that the operator has configured differently is left alone.
+    gateway.command_after_edit(&["config", "set", "outbox.discover", "[]"]).await.assert_success();
+    assert!(outbox_relays_after(&["--relay", &wrong.url()]).await.is_empty());
+}

@@ -107,7 +107,13 @@ impl TimelineOn {
             None => add_stream(&mut file, settings)?,
         };
         if self.outbox {
-            self.turn_outbox_on(&mut file, &config, old, &relays)?;
+            file.set("outbox.enabled", "true")?;
+        }
+        // Otherwise the outbox would keep asking a relay that the user has just corrected.
+        let corrects_outbox =
+            !given.is_empty() && old.is_some_and(|old| is_used_by_outbox(old, &config));
+        if self.outbox || corrects_outbox {
+            self.update_outbox(&mut file, &config, old, &relays)?;
         }
         let left_topics =
             if self.leave_default_topics { leave_default_topics(&mut file)? } else { Vec::new() };
@@ -169,14 +175,13 @@ impl TimelineOn {
     }
 
     /// Lets the outbox look for relay lists where the timeline does.
-    fn turn_outbox_on(
+    fn update_outbox(
         &self,
         file: &mut ConfigFile,
         config: &Config,
         old: Option<&UpstreamConfig>,
         relays: &[String],
     ) -> Result<(), CommandError> {
-        file.set("outbox.enabled", "true")?;
         let mut discover = config.outbox.discover.clone();
         if let Some(old) = old
             && !self.has_other_keys(old)
@@ -184,11 +189,19 @@ impl TimelineOn {
             discover.retain(|url| !old.discover.contains(url));
         }
         file.set("outbox.discover", &json!(merged(&discover, relays)).to_string())?;
-        if self.allow_private_relays || old.is_some_and(|old| old.allow_private_relays) {
+        let inherits_private_relays =
+            self.outbox && old.is_some_and(|old| old.allow_private_relays);
+        if self.allow_private_relays || inherits_private_relays {
             file.set("outbox.allow_private_relays", "true")?;
         }
         Ok(())
     }
+}
+
+/// Whether the outbox looks for relay lists at the timeline's relays, as it does after `--outbox`.
+fn is_used_by_outbox(timeline: &UpstreamConfig, config: &Config) -> bool {
+    config.outbox.enabled
+        && timeline.discover.iter().all(|url| config.outbox.discover.contains(url))
 }
 
 /// Adds the stream of a new timeline, and returns its name.

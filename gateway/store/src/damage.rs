@@ -184,7 +184,7 @@ pub(crate) fn check_events(connection: &Connection) -> Result<(), StoreError> {
 }
 
 impl Store {
-    /// Records a failure outside the store's own queries. If it is damage, [`Store::problem`] says so.
+    /// Records a failure outside the store's own queries. If it is damage, the list of problems shows it.
     pub fn note_failure(&self, error: &StoreError) {
         self.memory.damage.note(error);
     }

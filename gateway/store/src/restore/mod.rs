@@ -14,7 +14,7 @@ pub use rows::TableRows;
 use crate::{Store, event_rows, review_queue};
 
 impl Store {
-    /// Saves [`Aside::private_keys`] with those of their topics that are the `same` here. It applies from the next
+    /// Saves [`Aside::private_ids`] with those of their topics that are the `same` here. It applies from the next
     /// start.
     pub async fn keep_private(
         &self,

@@ -119,13 +119,18 @@ impl Gossip {
         });
         let registry: Arc<TopicRegistry> = Arc::default();
         let responder = if start.sync.answer_neighbors { start.queries.clone() } else { None };
-        let new_responder = |store| query::Responder::new(store, registry.clone(), trust.clone());
+        let batches = query::batches::start(start.reader.clone(), &tasks);
+        let new_responder = |store| {
+            let metrics = start.metrics.clone();
+            query::Responder::new(store, registry.clone(), trust.clone(), batches.clone(), metrics)
+        };
         let new_server = |store| query::MemberServer::new(new_responder(store), stack.clone());
         let member_server = responder.clone().map(new_server);
         let responder = responder.map(new_responder);
         let store = if start.sync.ask_neighbors { start.queries.clone() } else { None };
         let members = store.map(|store| {
-            let requester = query::Requester::new(store, registry.clone(), sync_context.clone());
+            let requester =
+                query::Requester::new(store, registry.clone(), sync_context.clone(), batches);
             query::Members::new(requester, stack.clone())
         });
         let lookup = members
@@ -140,6 +145,7 @@ impl Gossip {
             trust.clone(),
             start.metrics.clone(),
             responder,
+            member_server.clone(),
         );
         tasks.spawn("connections", server.clone().listen(opened, tasks.clone()));
         let network = Tasks::new();

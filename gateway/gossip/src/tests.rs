@@ -1,6 +1,7 @@
 //! Tests of the complete peer-to-peer network over loopback, with real endpoints, gossip, pipeline and DHT.
 //! Only the store is a list in memory.
 
+mod batches;
 mod leaving;
 mod library;
 mod quota;

@@ -129,6 +129,11 @@ impl Audience {
         }
     }
 
+    /// Whether neighbors and web pages may learn that such an event is stored. If not, it is treated as missing.
+    pub const fn is_disclosable(self) -> bool {
+        matches!(self, Self::Public | Self::Local(LocalReason::Fetched))
+    }
+
     /// Whether only a deliberate act widens it.
     pub const fn is_private(self) -> bool {
         match self {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::{sync::watch, time::sleep};
 
 use crate::{EventReader, LogEntry, Seq, StoreError};
 
@@ -49,6 +49,10 @@ impl LogEntry {
 /// Follows the log, for consumers that work in batches and have no use for errors.
 pub struct LogTail<'r> {
     reader: &'r dyn EventReader,
+    /// A read waits until this is beyond the cursor.
+    head: watch::Receiver<Seq>,
+    /// Whether `head` moves with each commit, so that a read must wait for a batch itself.
+    collects_batch: bool,
     /// The log is read up to here.
     pub cursor: Seq,
 }
@@ -56,18 +60,22 @@ pub struct LogTail<'r> {
 impl<'r> LogTail<'r> {
     /// Starts at the head.
     pub fn new(reader: &'r dyn EventReader) -> Self {
+        Self { collects_batch: true, ..Self::following(reader, reader.head()) }
+    }
+
+    /// Starts at the head, and reads whenever `head` has moved. That may lag behind the log, to form batches.
+    pub fn following(reader: &'r dyn EventReader, head: watch::Receiver<Seq>) -> Self {
         let cursor = *reader.head().borrow();
-        Self { reader, cursor }
+        Self { reader, head, collects_batch: false, cursor }
     }
 
     /// Waits for the next entries; forever once the store is closed. Safe to cancel.
     pub async fn read(&mut self) -> Vec<LogEntry> {
-        let mut head = self.reader.head();
-        if head.wait_for(|head| *head > self.cursor).await.is_err() {
+        if self.head.wait_for(|head| *head > self.cursor).await.is_err() {
             std::future::pending::<()>().await;
         }
-        let newest = *head.borrow();
-        if newest - self.cursor < PAGE as Seq {
+        let newest = *self.head.borrow();
+        if self.collects_batch && newest - self.cursor < PAGE as Seq {
             sleep(BATCH_DELAY).await;
         }
         loop {

@@ -117,6 +117,12 @@ pub struct SwapLabels {
     pub result: &'static str,
 }
 
+/// Labels of [`Metrics::peer_requests`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct RequestLabels {
+    pub request: &'static str,
+}
+
 /// Labels of [`Metrics::problems`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ProblemLabels {
@@ -245,6 +251,9 @@ metrics! {
     neighbors_found: Family<FoundByLabels, Counter> = "neighbors_found";
     /// Fetches of announced events from peers, and peers' requests to this gateway, by result
     fetches: Family<CauseLabels, Counter> = "fetches";
+    /// Requests that peers have sent, by type. `context` and `updates` open a stream that lasts, and `wants` is a page
+    /// of missing context on it. `session` is a connection of a member that asks for followed authors
+    peer_requests: Family<RequestLabels, Counter> = "peer_requests";
     /// Synchronizations with peers by result. A completed one counts as `led` if this gateway started it, and
     /// as `followed` if the peer did
     syncs: Family<CauseLabels, Counter> = "syncs";
@@ -324,6 +333,11 @@ impl Metrics {
         let labels = MethodLabels { step };
         self.discovery_step_seconds.get_or_create(&labels).inc_by(took.as_secs_f64());
         self.discovery_step_last.get_or_create(&labels).set(i64::try_from(at).unwrap_or(i64::MAX));
+    }
+
+    /// Counts a request that a peer has sent.
+    pub fn count_peer_request(&self, request: &'static str) {
+        self.peer_requests.get_or_create(&RequestLabels { request }).inc();
     }
 
     /// Sets the gauge of every code and severity.

@@ -14,7 +14,6 @@ use nostr_gateway_protocol::{
     nip19::Address,
     references::Reference,
 };
-use tokio::sync::watch;
 
 use crate::{
     QueryClient, Seq, StoreError,
@@ -85,9 +84,6 @@ pub trait QueryStore: Send + Sync + 'static {
 
     /// See [`crate::EventReader::strangers_since`].
     fn strangers_since(&self, topic: &TopicName) -> u64;
-
-    /// See [`crate::EventReader::head`].
-    fn log_head(&self) -> watch::Receiver<Seq>;
 
     /// Lists updates with bounded work, and advances the feed.
     fn next_updates(&self, feed: UpdateFeed) -> Queried<'_, (UpdateFeed, Vec<Update>)>;

@@ -140,7 +140,7 @@ impl ConnectionPool {
     }
 
     pub fn serves_updates(&self, peer: &EndpointId) -> bool {
-        self.stack.gossip.serves_updates(peer)
+        self.stack.gossip.announced(peer).updates
     }
 
     /// Returns a connection that gossip does not use, for transfers that could delay it.

@@ -30,7 +30,7 @@ use super::{
 use crate::{
     net::connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
     private::{self, HandshakeError, PrivateTopicRegistry},
-    query::Responder,
+    query::{MemberServer, Responder},
     sync::SyncContext,
 };
 
@@ -67,6 +67,7 @@ struct Shared {
     metrics: Arc<Metrics>,
     /// `None` if queries are refused.
     responder: Option<Responder>,
+    members: Option<Arc<MemberServer>>,
     places: ConnectionLimiter,
     requests: Semaphore,
 }
@@ -103,6 +104,7 @@ impl SyncServer {
         trust: Arc<PeerReputation>,
         metrics: Arc<Metrics>,
         responder: Option<Responder>,
+        members: Option<Arc<MemberServer>>,
     ) -> Self {
         Self(Arc::new(Shared {
             joined,
@@ -113,6 +115,7 @@ impl SyncServer {
             trust,
             metrics,
             responder,
+            members,
             places: ConnectionLimiter::new(CONNECTIONS, CONNECTIONS_PER_PEER),
             requests: Semaphore::new(REQUESTS),
         }))
@@ -252,12 +255,23 @@ impl Shared {
         let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
             .await
             .map_err(|_| timeout_error())??;
+        self.count_request(kind);
         if kind == wire::QUERY {
             let answer = async {
                 let _permit = from.1.queries.acquire().await;
                 Responder::answer(self.responder.as_ref(), from.0, send, receive).await
             };
             timeout(REQUEST_TIMEOUT, answer).await.map_err(|_| timeout_error())??;
+            return Ok(Served::Yes);
+        }
+        if kind == wire::NEIGHBORS {
+            if let Some(members) = &self.members {
+                let answer = async {
+                    let _permit = from.1.queries.acquire().await;
+                    members.name_neighbors(from.0, send, receive).await
+                };
+                timeout(REQUEST_TIMEOUT, answer).await.map_err(|_| timeout_error())??;
+            }
             return Ok(Served::Yes);
         }
         if kind == wire::UPDATES {
@@ -314,14 +328,17 @@ impl Shared {
         let topic = timeout(REQUEST_TIMEOUT, wire::read_topic(receive))
             .await
             .map_err(|_| timeout_error())??;
-        if matches!(kind, wire::PRIVATE | wire::QUERY | wire::UPDATES | wire::CONTEXT)
-            || topic != *name
+        if matches!(
+            kind,
+            wire::PRIVATE | wire::QUERY | wire::UPDATES | wire::CONTEXT | wire::NEIGHBORS
+        ) || topic != *name
         {
             return Err(WireError::Malformed("the topic is not that of the stream"));
         }
         if !private_topic.is_confirmed() {
             return Ok(Served::Unknown);
         }
+        self.count_request(kind);
         self.request((peer, turns), kind, private_topic.name(), true, send, receive).await?;
         Ok(Served::Yes)
     }
@@ -356,6 +373,12 @@ impl Shared {
                 let answer = self.answer((peer, turns), kind, topic, is_joined, send, receive);
                 timeout(REQUEST_TIMEOUT, answer).await.unwrap_or_else(|_| Err(timeout_error()))
             }
+        }
+    }
+
+    fn count_request(&self, kind: u8) {
+        if let Some(name) = wire::request_name(kind) {
+            self.metrics.count_peer_request(name);
         }
     }
 

@@ -33,8 +33,26 @@ pub const COMPARE: u8 = 0x06;
 pub const UPDATES: u8 = 0x07;
 /// Request type: list old events on a want list, for as long as the stream is open (`query/context/`).
 pub const CONTEXT: u8 = 0x08;
+/// Request type: name the neighbors in public topics (`query/members/`).
+pub const NEIGHBORS: u8 = 0x09;
 /// Streams of private topics begin with the length of a message, whose first byte is always 0.
 pub const PRIVATE: u8 = 0x00;
+
+/// The name of a request type in metrics; `None` for a byte that is none.
+pub const fn request_name(kind: u8) -> Option<&'static str> {
+    Some(match kind {
+        FETCH => "fetch",
+        RECONCILE => "reconcile",
+        HINT => "hint",
+        TAKE => "take",
+        QUERY => "query",
+        COMPARE => "compare",
+        UPDATES => "updates",
+        CONTEXT => "context",
+        NEIGHBORS => "neighbors",
+        _ => return None,
+    })
+}
 
 /// A request for events of a topic by id.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,12 +133,11 @@ pub fn encode_request(request: &Request, longest: Option<usize>) -> Vec<u8> {
 
 /// Reads the type of a request.
 pub async fn read_type(stream: &mut (impl AsyncRead + Unpin)) -> Result<u8, WireError> {
-    match stream.read_u8().await? {
-        kind
-        @ (FETCH | RECONCILE | HINT | TAKE | QUERY | COMPARE | UPDATES | CONTEXT | PRIVATE) => {
-            Ok(kind)
-        }
-        other => Err(WireError::Type(other)),
+    let kind = stream.read_u8().await?;
+    if kind == PRIVATE || request_name(kind).is_some() {
+        Ok(kind)
+    } else {
+        Err(WireError::Type(kind))
     }
 }
 
@@ -268,7 +285,7 @@ mod tests {
             assert!(read_request(&mut &good[..length]).await.is_err(), "{length} bytes");
         }
         let refused = async |bytes: &[u8]| read_request(&mut &bytes[..]).await.unwrap_err();
-        assert!(matches!(refused(&[9]).await, WireError::Type(9)));
+        assert!(matches!(refused(&[99]).await, WireError::Type(99)));
         assert!(matches!(refused(&[1, 255, 255]).await, WireError::Topic));
         assert!(matches!(refused(&[1, 0, 1, 0xff]).await, WireError::Topic));
         assert!(matches!(refused(&[1, 0, 1, b'a', 0, 0]).await, WireError::Count));

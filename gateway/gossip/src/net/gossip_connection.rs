@@ -30,6 +30,7 @@ const SERVES_REQUESTS: u8 = 0x02;
 const BEACON: u8 = 0x03;
 const FORWARDED_BEACON: u8 = 0x04;
 const SERVES_UPDATES: u8 = 0x05;
+const SERVES_NEIGHBORS: u8 = 0x06;
 /// Datagrams can get lost, so the first ones are sent again after each of these pauses.
 const REPEAT_DELAYS: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis(600)];
 /// Time between two join requests of one connection, because each causes messages to other peers.
@@ -73,6 +74,7 @@ impl Drop for Served<'_> {
 pub async fn serve(io: &GossipIo, id: ConnectionId, connection: &Connection, server: &SyncServer) {
     let _served = Served(io, id, connection);
     let greet = || {
+        send(connection, SERVES_NEIGHBORS, &[]);
         send(connection, SERVES_UPDATES, &[]);
         send(connection, SERVES_REQUESTS, &[]);
         send(connection, BEACON, &io.duplicate_identity.greeting());
@@ -104,7 +106,8 @@ pub async fn serve(io: &GossipIo, id: ConnectionId, connection: &Connection, ser
 async fn read_datagrams(io: &GossipIo, id: ConnectionId, connection: &Connection) {
     while let Ok(datagram) = connection.read_datagram().await {
         match *datagram {
-            [SERVES_UPDATES] => io.mark_serves_updates(id),
+            [SERVES_UPDATES] => io.record_announced(id, |announced| announced.updates = true),
+            [SERVES_NEIGHBORS] => io.record_announced(id, |announced| announced.neighbors = true),
             [SERVES_REQUESTS] => io.change(|swarms, _| swarms.mark_shared(id)),
             [JOIN_REQUEST, ref topic @ ..] => {
                 let Ok(topic) = topic.try_into().map(TopicId::from_bytes) else { continue };

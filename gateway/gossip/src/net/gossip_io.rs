@@ -81,8 +81,16 @@ struct Link {
     connection: Connection,
     queue: Vec<Outbound>,
     queued_bytes: usize,
-    serves_updates: bool,
+    announced: Announced,
     wake: Arc<Notify>,
+}
+
+/// The newer request types that a peer serves. Earlier versions count them as violations.
+#[derive(Clone, Copy, Default)]
+pub struct Announced {
+    /// Updates, context and comparisons.
+    pub updates: bool,
+    pub neighbors: bool,
 }
 
 /// A message that must be answered by [`Subscription::verdict`].
@@ -195,7 +203,7 @@ impl GossipIo {
                 connection,
                 queue: Vec::new(),
                 queued_bytes: 0,
-                serves_updates: false,
+                announced: Announced::default(),
                 wake: Arc::default(),
             },
         );
@@ -229,15 +237,15 @@ impl GossipIo {
         Some(link.connection.clone()).filter(|connection| connection.close_reason().is_none())
     }
 
-    pub(super) fn mark_serves_updates(&self, id: ConnectionId) {
-        self.inner.lock().links.entry(id).and_modify(|link| link.serves_updates = true);
+    pub(super) fn record_announced(&self, id: ConnectionId, change: fn(&mut Announced)) {
+        self.inner.lock().links.entry(id).and_modify(|link| change(&mut link.announced));
     }
 
-    /// Whether the peer has announced updates and comparisons. Earlier versions count them as violations.
-    pub fn serves_updates(&self, peer: &EndpointId) -> bool {
+    /// What a peer has announced on its shared connection.
+    pub fn announced(&self, peer: &EndpointId) -> Announced {
         let inner = self.inner.lock();
         let id = inner.swarms.shared_connection(peer, Instant::now());
-        id.and_then(|id| inner.links.get(&id)).is_some_and(|link| link.serves_updates)
+        id.and_then(|id| inner.links.get(&id)).map(|link| link.announced).unwrap_or_default()
     }
 
     /// Closes the connections that gossip does not need any more, unless requests use them.

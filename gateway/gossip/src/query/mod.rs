@@ -5,6 +5,7 @@
 //! Queries use the gossip connection, and only with peers that serve requests there: version 0.1.0 does not,
 //! and would count them as violations. `docs/spec/protocol.md` has the wire format.
 
+pub mod batches;
 mod context;
 mod follows;
 mod indirect;

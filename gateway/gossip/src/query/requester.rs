@@ -28,6 +28,8 @@ use tokio::{
 
 use super::{
     MAX_RECENT,
+    batches::BatchHead,
+    context::lookback::Lookbacks,
     indirect::IndirectPass,
     public_topics,
     updates::received::Received,
@@ -97,8 +99,8 @@ pub struct Requester {
     pub(super) sync: Arc<SyncContext>,
     pub(super) updates: Mutex<Received>,
     pub(super) indirect: Mutex<IndirectPass>,
-    /// Log entries that were read again for want lists.
-    pub(super) lookback: Mutex<LeakyBucket>,
+    pub(super) lookbacks: Mutex<Lookbacks>,
+    pub(super) batches: BatchHead,
     pub(super) wanted: watch::Sender<Wanted>,
     trust: Arc<PeerReputation>,
     max_event_bytes: usize,
@@ -111,13 +113,15 @@ impl Requester {
         store: Arc<dyn QueryStore>,
         registry: Arc<TopicRegistry>,
         sync: Arc<SyncContext>,
+        batches: BatchHead,
     ) -> Self {
         Self {
             store,
             registry,
             ingest: sync.start.ingest.clone(),
             indirect: Mutex::default(),
-            lookback: Mutex::new(LeakyBucket::new(Instant::now())),
+            lookbacks: Mutex::new(Lookbacks::new(Instant::now())),
+            batches,
             updates: Mutex::default(),
             trust: sync.start.trust.clone(),
             max_event_bytes: sync.start.max_event_bytes,

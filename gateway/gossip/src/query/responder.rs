@@ -13,6 +13,7 @@ use iroh::{
 };
 use nostr_gateway_pipeline::{
     StoreError, WayOut,
+    metrics::Metrics,
     neighbor_queries::{AuthorFeed, Listed, Queried, QueryStore},
 };
 use nostr_gateway_protocol::{EventId, TopicName};
@@ -25,6 +26,7 @@ use tokio::{
 };
 
 use super::{
+    batches::BatchHead,
     public_topics,
     updates::sender::Feeds,
     wire::{ListChange, MAX_AUTHORS, MAX_ONCE, Query, Status, encode_listing},
@@ -56,6 +58,8 @@ pub struct Responder {
     pub(super) store: Arc<dyn QueryStore>,
     pub(super) registry: Arc<TopicRegistry>,
     pub(super) trust: Arc<PeerReputation>,
+    pub(super) batches: BatchHead,
+    pub(super) metrics: Arc<Metrics>,
     /// Only neighbors: the others are removed when one is added.
     peers: Mutex<HashMap<EndpointId, PeerState>>,
     reads: Semaphore,
@@ -75,11 +79,15 @@ impl Responder {
         store: Arc<dyn QueryStore>,
         registry: Arc<TopicRegistry>,
         trust: Arc<PeerReputation>,
+        batches: BatchHead,
+        metrics: Arc<Metrics>,
     ) -> Self {
         Self {
             store,
             registry,
             trust,
+            batches,
+            metrics,
             peers: Mutex::default(),
             update_feeds: Mutex::default(),
             reads: Semaphore::new(MAX_READS),

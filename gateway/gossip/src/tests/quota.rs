@@ -54,10 +54,6 @@ impl QueryStore for MemoryLog {
         0
     }
 
-    fn log_head(&self) -> watch::Receiver<Seq> {
-        self.head()
-    }
-
     fn next_updates(&self, feed: UpdateFeed) -> Queried<'_, (UpdateFeed, Vec<Update>)> {
         async { Ok((feed, Vec::new())) }.boxed()
     }

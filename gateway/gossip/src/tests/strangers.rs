@@ -51,7 +51,7 @@ async fn a_misbehaving_peer_gets_nothing_on_the_sync_alpn() {
     assert_eq!(ask(&request("test", &kept.id)).await.unwrap(), answer_of(&kept));
     assert_eq!(ask(&request("other", &kept.id)).await.unwrap(), NOTHING, "an unknown topic");
     assert_eq!(ask(&request("test", &EventId([9; 32]))).await.unwrap(), NOTHING, "an unknown id");
-    for bad in [&[][..], &[9], &[1, 255, 255], &[1, 0, 4, b't'], b"GET / HTTP/1.1\r\n\r\n"] {
+    for bad in [&[][..], &[99], &[1, 255, 255], &[1, 0, 4, b't'], b"GET / HTTP/1.1\r\n\r\n"] {
         assert!(ask(bad).await.is_err() || bad.len() < 9, "{bad:?}");
     }
     // The connections of one peer are limited. Existing ones continue to work.

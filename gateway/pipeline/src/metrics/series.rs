@@ -6,8 +6,8 @@
 
 use super::{
     CauseLabels, FoundByLabels, MethodLabels, MethodResultLabels, Metrics, PhaseLabels,
-    PluginIdLabels, PluginLabels, PluginStateLabels, StreamLabels, StreamOutcomeLabels, SwapLabels,
-    TopicLabels,
+    PluginIdLabels, PluginLabels, PluginStateLabels, RequestLabels, StreamLabels,
+    StreamOutcomeLabels, SwapLabels, TopicLabels,
 };
 
 const FRAME_DROPS: &[&str] = &[
@@ -42,6 +42,19 @@ const FETCH_RESULTS: &[&str] = &[
     "too many retries",
     "too many under way",
     "unknown private topic",
+];
+const PEER_REQUESTS: &[&str] = &[
+    "compare",
+    "context",
+    "fetch",
+    "hint",
+    "neighbors",
+    "query",
+    "reconcile",
+    "session",
+    "take",
+    "updates",
+    "wants",
 ];
 const SYNC_RESULTS: &[&str] = &[
     "broken off",
@@ -92,6 +105,9 @@ impl Metrics {
             for cause in causes {
                 drop(family.get_or_create(&CauseLabels { cause }));
             }
+        }
+        for request in PEER_REQUESTS {
+            drop(self.peer_requests.get_or_create(&RequestLabels { request }));
         }
         self.set_problems(&[]);
         for step in DISCOVERY_METHODS {

@@ -1,6 +1,6 @@
 //! Decides what neighbors may learn about a stored event.
 
-use nostr_gateway_pipeline::{Audience, LocalReason, neighbor_queries::Listed};
+use nostr_gateway_pipeline::{Audience, neighbor_queries::Listed};
 use nostr_gateway_protocol::{EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension};
 
@@ -26,10 +26,4 @@ pub(super) fn listed(
     let all = event_rows::topics_of(connection, (created_at, row))?;
     let topics: Vec<_> = all.into_iter().filter(|topic| topics.contains(topic)).collect();
     Ok((!topics.is_empty()).then_some(Listed { id: EventId(id), topics }))
-}
-
-/// Whether neighbors and web pages may learn that an event with this audience is stored. If not, the event is treated
-/// as missing.
-pub(super) const fn is_disclosable(audience: Audience) -> bool {
-    matches!(audience, Audience::Public | Audience::Local(LocalReason::Fetched))
 }

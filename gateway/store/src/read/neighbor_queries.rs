@@ -9,10 +9,9 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, references::Reference};
 use rusqlite::{Connection, params};
-use tokio::sync::watch;
 
 use super::{
-    disclosure::{is_disclosable, listed},
+    disclosure::listed,
     private_names::{self, PrivateNames, Verdicts},
     updates,
 };
@@ -126,7 +125,7 @@ impl QueryStore for NeighborQueries {
                     None if is_trusted => {
                         !names.is_secret(connection, &reference, &mut verdicts)?
                     }
-                    Some(row) if is_disclosable(audience::of_row(connection, row)?) => false,
+                    Some(row) if audience::of_row(connection, row)?.is_disclosable() => false,
                     _ => private_names::is_named_in_public(connection, &reference, &mut verdicts)?,
                 };
                 if is_askable {
@@ -139,10 +138,6 @@ impl QueryStore for NeighborQueries {
 
     fn strangers_since(&self, topic: &TopicName) -> u64 {
         self.store.retention_filter.strangers_since(topic)
-    }
-
-    fn log_head(&self) -> watch::Receiver<Seq> {
-        self.store.recent_log.head()
     }
 
     fn next_updates(&self, mut feed: UpdateFeed) -> Queried<'_, (UpdateFeed, Vec<Update>)> {
@@ -203,7 +198,7 @@ fn row_of(connection: &Connection, reference: &Reference) -> rusqlite::Result<Op
             let mut ranked = Vec::new();
             for row in versions::rows(connection, &at.author, at.kind, &at.identifier)? {
                 let audience = audience::of_row(connection, row)?;
-                ranked.push((audience == Audience::Public, is_disclosable(audience), row));
+                ranked.push((audience == Audience::Public, audience.is_disclosable(), row));
             }
             Ok(ranked.into_iter().max().map(|(.., row)| row))
         }
@@ -273,7 +268,7 @@ fn is_lacking(
 ) -> rusqlite::Result<bool> {
     if let Some(row) = event_rows::row_of(connection, id)? {
         let stored = audience::placement_of(connection, row)?;
-        if is_disclosable(stored.audience)
+        if stored.audience.is_disclosable()
             && topics.iter().all(|topic| stored.topics.contains(topic))
         {
             return Ok(false);

@@ -7,7 +7,6 @@ use nostr_gateway_protocol::{Event, EventId, PublicKey, nip19::Address, referenc
 use parking_lot::Mutex;
 use rusqlite::{Connection, Params};
 
-use super::disclosure::is_disclosable;
 use crate::{
     audience, discarded, memory::bloom::prefix, removed_private, review_queue, tag_keys::tag_key,
 };
@@ -212,7 +211,7 @@ fn any_disclosable(
         let Some(row) = rows.next()? else { break };
         let kind: u16 = row.get(1)?;
         let audience = audience::decode(row.get(0)?, kind);
-        if is_disclosable(audience) && !audience.is_hidden_from_pages(kind) {
+        if audience.is_disclosable() && !audience.is_hidden_from_pages(kind) {
             return Ok(true);
         }
     }

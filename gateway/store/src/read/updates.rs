@@ -13,7 +13,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Params};
 
-use super::disclosure::{is_disclosable, listed};
+use super::disclosure::listed;
 use crate::{audience, event_rows, tag_keys::tag_key};
 
 /// The event kinds of requests to delete or to vanish, and of events that have versions.
@@ -55,7 +55,7 @@ fn select(
             created_at: i64::cast_unsigned(created_at),
             identifier,
         };
-        let is_disclosable = is_disclosable(audience::decode(audience, kind));
+        let is_disclosable = audience::decode(audience, kind).is_disclosable();
         Ok(Found { row, header, is_disclosable })
     })?;
     rows.take(max).collect()

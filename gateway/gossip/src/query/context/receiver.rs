@@ -1,7 +1,7 @@
 //! Tells a neighbor which context is missing, and fetches what it lists.
 //!
 //! The want list names the context of the notes in the event log. It lasts as long as its stream. So a new stream
-//! first reads a part of the log again, which is called the lookback.
+//! first reads a part of the log again: its [lookback](super::lookback).
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -23,7 +23,7 @@ use nostr_gateway_sys::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::{
     io::BufReader,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::MAX_WANTS;
@@ -31,17 +31,11 @@ use crate::{
     fetch::wire::{CONTEXT, WireError, encode_opening},
     peer_id,
     query::{
-        Requester,
         requester::{IsAsked, Neighbor, Purpose, failure},
         wire::{Status, encode_wants, read_listing},
     },
 };
 
-/// Limits on the log entries of one lookback.
-const MIN_LOOKBACK: f64 = 1_000.0;
-const MAX_LOOKBACK: f64 = 100_000.0;
-/// Log entries for all lookbacks in a day. Beyond that, each gets the minimum.
-const DAILY_LOOKBACK: f64 = 300_000.0;
 /// The QUIC stream is replaced after this time. Its opening names the start of the reconciliation window, and that
 /// start moves once a day.
 const STREAM_TTL: Duration = Duration::from_secs(86_400);
@@ -104,20 +98,30 @@ async fn fetch(
 /// Keeps one want list open, and replaces it when it ends.
 async fn send_lists(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
     let requester = &neighbor.requester;
-    let mut log = LogTail::new(&*requester.sync.start.reader);
+    let reader = &*requester.sync.start.reader;
+    let mut log = LogTail::following(reader, requester.batches.clone());
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
-    let mut looks_back = true;
+    // When the next list must begin with a lookback.
+    let mut lookback_at = Some(Instant::now());
     loop {
         if requester.sync.start.connections.serves_updates(&neighbor.peer) {
-            if looks_back {
-                log.cursor -= take_lookback(requester, log.cursor);
-            }
             let topics = neighbor.shared_topics();
+            let now = Instant::now();
+            if lookback_at.is_some_and(|at| at <= now) {
+                let lookback =
+                    requester.lookbacks.lock().begin(neighbor.peer, &topics, log.cursor, now);
+                log.cursor = lookback.cursor;
+                lookback_at = lookback.full_at;
+            }
             let since = neighbor.reconciled_since(&topics);
-            let list = WantList { neighbor, refused, topics, since, sent: Mutex::default() };
+            let ends_at = lookback_at.unwrap_or(now + STREAM_TTL);
+            let list =
+                WantList { neighbor, refused, topics, since, ends_at, sent: Mutex::default() };
             let result = list.exchange(&mut log).await;
             // After an orderly end, the neighbor has answered all wants for these topics.
-            looks_back = result.is_err() || neighbor.shared_topics() != list.topics;
+            if result.is_err() || neighbor.shared_topics() != list.topics {
+                lookback_at = Some(Instant::now());
+            }
             match result {
                 Ok(()) => backoff.reset(),
                 Err(error) => neighbor.report(&error),
@@ -127,22 +131,14 @@ async fn send_lists(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
     }
 }
 
-/// Returns how many log entries may be read again, and counts them against the daily quota.
-fn take_lookback(requester: &Requester, log_length: u64) -> u64 {
-    let mut quota = requester.lookback.lock();
-    let used = quota.drain(DAILY_LOOKBACK / 86_400.0, Instant::now());
-    let allowed = (DAILY_LOOKBACK - used).clamp(MIN_LOOKBACK, MAX_LOOKBACK);
-    let entries = log_length.min(allowed as u64);
-    quota.level += entries as f64;
-    entries
-}
-
 struct WantList<'n> {
     neighbor: &'n Neighbor,
     refused: &'n Mutex<Vec<Listed>>,
     topics: Vec<TopicName>,
     /// Newer events come by reconciliation.
     since: u64,
+    /// The list is replaced at this time at the latest.
+    ends_at: Instant,
     /// The keys of the wants that were sent.
     sent: Mutex<HashSet<u64>>,
 }
@@ -158,13 +154,17 @@ impl WantList<'_> {
 
     /// Sends wants until the stream must be replaced.
     async fn send(&self, log: &mut LogTail<'_>, mut send: SendStream) -> Result<(), WireError> {
-        let started_at = Instant::now();
-        while started_at.elapsed() < STREAM_TTL
+        let Neighbor { requester, peer, .. } = self.neighbor;
+        while Instant::now() < self.ends_at
             && self.sent.lock().len() < MAX_WANTS / 2
             && self.neighbor.shared_topics() == self.topics
         {
-            let entries = timeout(SCOPE_INTERVAL, log.read()).await.unwrap_or_default();
-            for wants in self.missing(&entries).await?.chunks(MAX_LISTED) {
+            let next_check = self.ends_at.min(Instant::now() + SCOPE_INTERVAL);
+            let entries = timeout_at(next_check, log.read()).await.unwrap_or_default();
+            let missing = self.missing(&entries).await?;
+            let length = self.sent.lock().len();
+            requester.lookbacks.lock().record_wants(peer, length);
+            for wants in missing.chunks(MAX_LISTED) {
                 send.write_all(&encode_wants(wants)).await.map_err(failure)?;
             }
         }
@@ -236,6 +236,11 @@ impl WantList<'_> {
                 sleep(BUDGET_INTERVAL).await;
             }
             budgets.spend(&neighbor.topic()?, peer, LISTED_BYTES * (listed.len() + 1));
+            let skips_evicted = true;
+            let lacking = neighbor.requester.store.lacking(listed.clone(), skips_evicted);
+            if !lacking.await.map_err(failure)?.is_empty() {
+                neighbor.requester.lookbacks.lock().record_found(&neighbor.peer);
+            }
             fetch(neighbor, listed, &is_asked, self.refused).await?;
         }
         Ok(())

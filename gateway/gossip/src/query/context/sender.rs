@@ -48,7 +48,7 @@ impl Responder {
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
         let since = timeout(STALL_TIMEOUT, receive.read_u64()).await.map_err(failure)??;
-        let log = LogTail::new(reader);
+        let log = LogTail::following(reader, self.batches.clone());
         let sender = ContextSender {
             responder: self,
             reader,
@@ -85,6 +85,7 @@ impl ContextSender<'_> {
             if wants.is_empty() {
                 return self.write(&encode_listing(Status::Complete, &[])).await;
             }
+            self.responder.metrics.count_peer_request("wants");
             self.wanted.lock().extend(wants.iter().map(Want::key));
             if self.wanted.lock().len() > MAX_WANTS {
                 return Err(WireError::Count);

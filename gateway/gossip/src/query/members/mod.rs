@@ -32,12 +32,9 @@ use session::Session;
 use table::{Member, MemberTable};
 
 const MAX_IN_FLIGHT: usize = 4;
-/// The quota of sessions for all topics together: its size, and its refill per second.
+/// The quota of sessions that dial, for all topics together: its size, and its refill per second.
 const SESSION_BURST: f64 = 1_000.0;
 const SESSION_RATE: f64 = 1_000.0 / 86_400.0;
-/// The time between two sessions with a member grows to this as the quota is used up. Several new follows then share
-/// one session.
-const MAX_SPACING: Duration = Duration::from_secs(40);
 /// For the dial, and again for the first stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(600);
@@ -169,7 +166,6 @@ impl Members {
         }
         let due = tables.values().flat_map(|table| table.due(now));
         let (_, peer) = due.filter(|(_, id)| !in_flight.contains(id)).min()?;
-        self.sessions.lock().level += 1.0;
         let wanted = self.requester.wanted.borrow().clone();
         Some(Session::plan(peer, &tables, wanted))
     }

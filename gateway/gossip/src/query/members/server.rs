@@ -2,17 +2,26 @@
 
 use std::{sync::Arc, time::Duration};
 
-use iroh::{EndpointId, endpoint::Connection};
+use iroh::{
+    EndpointId,
+    endpoint::{Connection, RecvStream, SendStream},
+};
 use nostr_gateway_pipeline::joined_topics::MAX_TOPICS;
 use nostr_gateway_protocol::TopicName;
-use tokio::{io::BufReader, time::timeout};
+use tokio::{
+    io::BufReader,
+    time::{sleep, timeout},
+};
 
 use super::{
     CONNECT_TIMEOUT, SESSION_TIMEOUT,
     wire::{self, Neighbors},
 };
 use crate::{
-    fetch::wire::{QUERY, WireError, read_topic, read_type},
+    fetch::{
+        reputation::TransferDirection,
+        wire::{QUERY, WireError, read_topic, read_type},
+    },
     net::{
         connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
         stack::StackHandle,
@@ -90,13 +99,26 @@ impl MemberServer {
     /// Answers the first stream. Returns the joined public topics that it names.
     async fn open(&self, connection: &Connection) -> Result<Vec<TopicName>, WireError> {
         let (mut send, mut receive) = connection.accept_bi().await.map_err(failure)?;
-        let topics: Vec<TopicName> = wire::read(&mut receive).await?;
+        self.responder.metrics.count_peer_request("session");
+        self.name_neighbors(connection.remote_id(), &mut send, &mut receive).await
+    }
+
+    /// Answers a request for the neighbors in some topics. Returns the joined public ones among these.
+    pub async fn name_neighbors(
+        &self,
+        peer: EndpointId,
+        send: &mut SendStream,
+        receive: &mut RecvStream,
+    ) -> Result<Vec<TopicName>, WireError> {
+        let topics: Vec<TopicName> = wire::read(receive).await?;
         if topics.len() > MAX_TOPICS || !topics.is_sorted_by(|a, b| a < b) {
             return Err(WireError::Malformed("a list of topics"));
         }
-        let peer = connection.remote_id();
+        let trust = &self.responder.trust;
+        sleep(trust.throttle_delay(peer, TransferDirection::Out)).await;
         let lists: Vec<_> = topics.iter().map(|topic| self.neighbors(topic, peer)).collect();
-        wire::write(&mut send, &lists).await?;
+        let bytes = wire::write(send, &lists).await?;
+        trust.record_bytes(peer, TransferDirection::Out, bytes);
         let joined = topics.into_iter().zip(lists).filter(|(_, neighbors)| neighbors.is_some());
         Ok(joined.map(|(topic, _)| topic).collect())
     }

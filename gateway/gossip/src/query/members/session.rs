@@ -1,4 +1,7 @@
 //! Runs one session: connects to a member, learns its neighbors, and fetches the events of followed authors.
+//!
+//! A new connection costs over ten kilobytes. So a member that only needs to name its neighbors does that on the gossip
+//! connection, if it can.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +10,12 @@ use iroh_gossip::proto::PeerData;
 use nostr_gateway_protocol::TopicName;
 use tokio::time::{Instant, timeout};
 
-use super::{
-    CONNECT_TIMEOUT, MAX_SPACING, MEMBERS_ALPN, Members, SESSION_TIMEOUT, table::MemberTable, wire,
-};
+use super::{CONNECT_TIMEOUT, MEMBERS_ALPN, Members, SESSION_TIMEOUT, table::MemberTable, wire};
 use crate::{
-    fetch::{DialError, wire::WireError},
+    fetch::{
+        DialError,
+        wire::{NEIGHBORS, WireError, encode_opening},
+    },
     query::{
         follows::{self, Asked, MAX_IDS_AT_FIRST, MAX_IDS_PER_ROUND},
         requester::{Neighbor, failure},
@@ -35,6 +39,8 @@ pub(super) struct Session {
     quota: usize,
     /// How many failures it counts as if the session fails.
     failure_weight: u32,
+    /// Whether it has needed a connection of its own.
+    has_dialed: bool,
 }
 
 impl Session {
@@ -59,7 +65,15 @@ impl Session {
             }
         }
         let since = answered.into_iter().min();
-        Self { address, passes, wanted, since, quota: MAX_IDS_AT_FIRST, failure_weight: 1 }
+        Self {
+            address,
+            passes,
+            wanted,
+            since,
+            quota: MAX_IDS_AT_FIRST,
+            failure_weight: 1,
+            has_dialed: false,
+        }
     }
 }
 
@@ -77,7 +91,6 @@ impl Members {
         // A long listing counts as several sessions.
         let listed_ids = MAX_IDS_AT_FIRST - session.quota;
         self.sessions.lock().level += listed_ids as f64 / MAX_IDS_PER_ROUND as f64;
-        let not_before = Some(now + MAX_SPACING.mul_f64(self.used_quota()));
         for (topic, pass) in &session.passes {
             self.change(topic, &peer, |member| {
                 if !shared.contains(topic) {
@@ -85,7 +98,10 @@ impl Members {
                 }
                 member.pass = *pass;
                 member.failures = 0;
-                member.not_before = not_before;
+                member.not_before = None;
+                if session.has_dialed {
+                    member.space_sessions(session.wanted.changed, now);
+                }
                 // The answer counts only if it leaves no gap after the previous one.
                 if session.since.is_some_and(|since| since <= member.answered) {
                     member.answered = member.answered.max(session.wanted.version());
@@ -102,6 +118,18 @@ impl Members {
         if !self.requester.may_ask(&peer) {
             return Err(failure("the disk is nearly full, or the peer is banned"));
         }
+        let topics = Vec::from_iter(session.passes.keys().cloned());
+        let has_no_new_author = session.since.is_none_or(|since| since >= session.wanted.changed);
+        if has_no_new_author
+            && self.stack.gossip.announced(&peer).neighbors
+            && let Some(connection) = self.stack.gossip.shared_connection(&peer)
+            && let Some(topic) = topics.first()
+        {
+            let opening = encode_opening(NEIGHBORS, topic);
+            return self.ask_for_neighbors(&connection, &opening, topics).await;
+        }
+        session.has_dialed = true;
+        self.sessions.lock().level += 1.0;
         let dial =
             timeout(CONNECT_TIMEOUT, endpoint.connect(session.address.clone(), MEMBERS_ALPN));
         let dialed = dial.await.map_err(failure)?.map_err(DialError::from);
@@ -109,9 +137,7 @@ impl Members {
             session.failure_weight = OLD_VERSION_WEIGHT;
         }
         let connection = dialed.map_err(failure)?;
-        let topics = Vec::from_iter(session.passes.keys().cloned());
-        let shared =
-            timeout(CONNECT_TIMEOUT, self.open(&connection, topics)).await.map_err(failure)??;
+        let shared = self.ask_for_neighbors(&connection, &[], topics).await?;
         if let Some(since) = session.since
             && !shared.is_empty()
         {
@@ -127,15 +153,21 @@ impl Members {
         Ok(shared)
     }
 
-    /// Asks for the member's neighbors, and records them. Returns those of the topics that it has joined.
-    async fn open(
+    /// Asks for the member's neighbors, and records them. Returns those of the topics that it has joined. The
+    /// request begins with `opening`.
+    async fn ask_for_neighbors(
         &self,
         connection: &Connection,
+        opening: &[u8],
         topics: Vec<TopicName>,
     ) -> Result<Vec<TopicName>, WireError> {
-        let (mut send, mut receive) = connection.open_bi().await.map_err(failure)?;
-        wire::write(&mut send, &topics).await?;
-        let lists: Vec<wire::Neighbors> = wire::read(&mut receive).await?;
+        let request = async {
+            let (mut send, mut receive) = connection.open_bi().await.map_err(failure)?;
+            send.write_all(opening).await.map_err(failure)?;
+            wire::write(&mut send, &topics).await?;
+            wire::read::<Vec<wire::Neighbors>>(&mut receive).await
+        };
+        let lists = timeout(CONNECT_TIMEOUT, request).await.map_err(failure)??;
         let peer = connection.remote_id();
         let mut shared = Vec::new();
         for (topic, list) in topics.into_iter().zip(lists) {

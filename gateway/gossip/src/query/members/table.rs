@@ -26,6 +26,10 @@ const MIN_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 /// The time to the next pass, as a multiple of the table's age.
 const INTERVAL_GROWTH: u32 = 8;
+/// While the wanted authors keep changing, the time between two sessions with a member grows fourfold within these
+/// limits. Several new follows then share one session.
+const MIN_SPACING: Duration = Duration::from_secs(2);
+const MAX_SPACING: Duration = Duration::from_secs(300);
 /// A failing member is removed when no peer has named it for this long.
 const MEMBER_TTL: Duration = Duration::from_secs(86_400);
 
@@ -68,12 +72,32 @@ pub struct Member {
     pub not_before: Option<Instant>,
     /// When gossip or another member last showed that it is in the topic.
     named_at: Option<Instant>,
+    last_change: Option<ChangeSession>,
+}
+
+/// A session that followed a change of the wanted authors.
+struct ChangeSession {
+    version: u64,
+    at: Instant,
+    /// The time that the next session had to wait.
+    spacing: Duration,
 }
 
 impl Member {
     pub fn fail(&mut self, weight: u32, now: Instant) {
         self.failures += weight;
         self.not_before = Some(now + doubled(MIN_INTERVAL, self.failures - 1, MAX_INTERVAL));
+    }
+
+    /// Delays the next session, if the one that has just ended was the first for this version of the wanted authors.
+    pub fn space_sessions(&mut self, version: u64, now: Instant) {
+        let spacing = match &self.last_change {
+            Some(last) if last.version >= version => return,
+            Some(last) if now - last.at < 2 * MAX_SPACING => MAX_SPACING.min(4 * last.spacing),
+            _ => MIN_SPACING,
+        };
+        self.last_change = Some(ChangeSession { version, at: now, spacing });
+        self.not_before = Some(now + spacing);
     }
 
     /// Tries a failing member again soon, because it seems to be back, or there is something new to ask.

@@ -1,5 +1,5 @@
-//! The first stream of a connection between members: the requester names topics, and gets the responder's
-//! neighbors in each. Both messages are in postcard.
+//! The request for neighbors: the requester names topics, and gets the responder's neighbors in each. Both messages
+//! are in postcard.
 
 use iroh::{
     EndpointAddr, EndpointId, TransportAddr,
@@ -22,14 +22,19 @@ const MAX_ADDRESSES: usize = 16;
 /// Endpoint ids, with their addresses as gossip encodes them; `None` if the topic is not joined or not public.
 pub type Neighbors = Option<Vec<([u8; 32], Vec<u8>)>>;
 
-pub async fn write(send: &mut SendStream, message: &impl Serialize) -> Result<(), WireError> {
+/// Sends a message and ends the stream. Returns its size in bytes.
+pub async fn write(send: &mut SendStream, message: &impl Serialize) -> Result<usize, WireError> {
     let bytes = postcard::to_stdvec(message).map_err(failure)?;
     send.write_all(&bytes).await.map_err(failure)?;
-    send.finish().map_err(failure)
+    send.finish().map_err(failure)?;
+    Ok(bytes.len())
 }
 
 pub async fn read<T: DeserializeOwned>(receive: &mut RecvStream) -> Result<T, WireError> {
     let bytes = receive.read_to_end(MAX_MESSAGE_BYTES).await.map_err(failure)?;
+    if bytes.is_empty() {
+        return Err(failure("refused"));
+    }
     postcard::from_bytes(&bytes).map_err(|_| WireError::Malformed("a list of topics or members"))
 }
 

@@ -49,7 +49,7 @@ pub(in crate::query) async fn run(neighbor: &Neighbor) {
         if requester.sync.start.connections.serves_updates(&neighbor.peer) {
             let now = unix_now();
             if now.abs_diff(pass.lock().started_at) >= PASS_S {
-                let cursor = *requester.store.log_head().borrow();
+                let cursor = *requester.batches.borrow();
                 *pass.lock() = Pass { started_at: now, cursor, ..Pass::default() };
             }
             let left = Duration::from_secs(PASS_S - now.abs_diff(pass.lock().started_at));
@@ -98,7 +98,7 @@ async fn check_new_copies(
     pass: &Mutex<Pass>,
 ) -> Result<Infallible, WireError> {
     let requester = &neighbor.requester;
-    let mut head = requester.store.log_head();
+    let mut head = requester.batches.clone();
     loop {
         let cursor = pass.lock().cursor;
         let mut reached = *head.wait_for(|head| *head > cursor).await.map_err(failure)?;

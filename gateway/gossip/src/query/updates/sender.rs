@@ -95,7 +95,7 @@ impl Responder {
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
-        let mut head = self.store.log_head();
+        let mut head = self.batches.clone();
         let scope = || UpdateScope {
             topics: public_topics(&self.registry, None),
             shared: public_topics(&self.registry, Some(&peer)),

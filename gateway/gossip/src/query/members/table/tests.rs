@@ -57,3 +57,19 @@ fn an_idle_day_has_six_passes() {
     }
     assert_eq!(table.pass, 6);
 }
+
+#[test]
+fn sessions_get_rarer_while_the_follows_keep_changing() {
+    let mut member = Member::default();
+    let mut now = Instant::now();
+    let mut session = |version, quiet_s| {
+        now += Duration::from_secs(quiet_s);
+        member.space_sessions(version, now);
+        let spacing = member.not_before.take().map_or(Duration::ZERO, |at| at - now);
+        now += spacing;
+        spacing.as_secs()
+    };
+    assert_eq!([1, 2, 3, 4, 5, 6].map(|version| session(version, 0)), [2, 8, 32, 128, 300, 300]);
+    assert_eq!(session(6, 0), 0, "a pass without a change");
+    assert_eq!(session(7, 300), 2, "after ten quiet minutes");
+}

@@ -32,7 +32,9 @@ pub(super) fn open(path: &Path) -> Result<(Connection, Vec<Connection>), OpenErr
     write.pragma_update(None, "synchronous", "NORMAL").map_err(failed)?;
     sqlite::flush_checkpoints(&write).map_err(failed)?;
     PageCache::configure(&write).map_err(failed)?;
-    write.pragma_update(None, "journal_size_limit", 16 << 20).map_err(failed)?;
+    write
+        .pragma_update(None, "journal_size_limit", maintenance::MAX_LOG_FILE_BYTES)
+        .map_err(failed)?;
     maintenance::shrink_at_start(&write).map_err(failed)?;
     // The checkpoint thread does it.
     write.pragma_update(None, "wal_autocheckpoint", 0).map_err(failed)?;

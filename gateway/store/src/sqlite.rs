@@ -3,7 +3,8 @@
 //! **Only SQLite may open a live database.** POSIX record locks belong to the process: when it closes any
 //! descriptor of a file, it loses all its locks on that file. The next program that closes the database then
 //! assumes that it was the last user and deletes the write-ahead log, while the gateway still writes to it. In
-//! this package, `clippy.toml` demands a reason wherever other files are opened.
+//! this package, `clippy.toml` demands a reason wherever other files are opened. The one exception, in
+//! `maintenance/database_flush.rs`, never closes its descriptor.
 
 use std::{
     ffi::{CStr, OsStr, OsString},

@@ -12,25 +12,30 @@ use nostr_gateway_pipeline::{Seq, metrics::Metrics};
 use nostr_gateway_sys::tasks;
 use rusqlite::{Connection, OpenFlags, config::DbConfig};
 
-use super::vacuum::file_size;
+use super::{database_flush::DatabaseFlush, vacuum::file_size};
 use crate::{
     config::Durability,
     memory::recent_log::RecentLog,
     notify::StopFlag,
     read::long_query_throttle::LongQueryThrottle,
     sqlite,
-    write::{disk_space, wal_sync::DurableSeq},
+    write::wal_sync::{DurableSeq, Unsettled},
 };
 
 /// A checkpoint starts when this many bytes are not copied yet.
 const CHECKPOINT_BYTES: u64 = 8 << 20;
-/// At this length in bytes, the log is restarted from its beginning. This blocks the writer for a few
-/// milliseconds.
+/// At this length in bytes, the log is restarted from its beginning.
 const RESTART_BYTES: u64 = 16 << 20;
+/// The restart blocks the writer while it copies and flushes the rest of the log. So passes that do not block
+/// reduce the rest to this many bytes first. Each takes less time than the one before, unless the disk is too slow.
+const MAX_BLOCKING_BYTES: u64 = 4 << 20;
+const MAX_PASSES: u32 = 6;
 /// Under load, both wait for up to this time and length, because a checkpoint writes a page only once, however
 /// many commits have changed it. Otherwise the log stays short, which makes queries faster.
 const MAX_DEFERRAL: Duration = Duration::from_secs(10);
 const MAX_DEFERRED_BYTES: u64 = 64 << 20;
+/// A longer log file is truncated after a restart. That delays a commit, so it should not happen under load.
+pub(crate) const MAX_LOG_FILE_BYTES: i64 = 2 * MAX_DEFERRED_BYTES.cast_signed();
 /// Number of attempts to restart the log before a longer break, and the delay between them. Together they
 /// take less time than long queries pause.
 const TRIES_IN_A_ROW: u32 = 10;
@@ -105,12 +110,15 @@ struct Checkpointer {
 
 impl Checkpointer {
     fn run(&self) {
+        let mut database = DatabaseFlush::new(&self.database);
         while !self.stop.is_set() {
-            let followed = self.run_loop();
+            let followed = self.run_loop(&mut database);
             self.query_throttle.set_paused(false);
             let Err(error) = followed else { continue };
-            self.on_disk.doubt_after(&error);
-            if disk_space::is_out_of_space(&error) {
+            if let Unsettled::Database(error) = &error {
+                self.on_disk.doubt_after(error);
+            }
+            if error.is_disk_full() {
                 // The writer reports this and frees space.
                 tracing::debug!(%error, "cannot copy the write-ahead log into the database");
             } else {
@@ -120,7 +128,7 @@ impl Checkpointer {
         }
     }
 
-    fn run_loop(&self) -> rusqlite::Result<()> {
+    fn run_loop(&self, database: &mut DatabaseFlush) -> Result<(), Unsettled> {
         let connection = connect(&self.database, self.durability)?;
         let (mut refused_at, mut seen) = (0, 0);
         let mut wal_restart = WalRestart::default();
@@ -151,15 +159,12 @@ impl Checkpointer {
                 && last_copy.elapsed() < MAX_DEFERRAL
                 && log.may_grow(size(&self.database), file_size(&connection)?.pages);
             let is_long = !is_deferred && log.length >= RESTART_BYTES;
-            if !is_deferred && log.length.saturating_sub(log.copied) >= CHECKPOINT_BYTES {
+            if !is_deferred && log.uncopied() >= CHECKPOINT_BYTES {
                 self.copy(&connection, "PASSIVE")?;
-                if log.length >= 2 * RESTART_BYTES {
-                    // A second pass copies the newest commits, because the restart blocks the writer while it copies.
-                    self.copy(&connection, "PASSIVE")?;
-                }
                 last_copy = Instant::now();
             }
             if is_long && log.length >= refused_at {
+                self.catch_up(&connection, database)?;
                 if self.restart_wal(&connection, "RESTART", &mut wal_restart)? {
                     refused_at = 0;
                 } else if !wal_restart.wanted {
@@ -172,6 +177,26 @@ impl Checkpointer {
             }
             if committed {
                 self.stop.sleep(if wal_restart.wanted { RETRY_DELAY } else { BUSY_CHECK_INTERVAL });
+            }
+        }
+        Ok(())
+    }
+
+    /// Flushes what is copied, and copies what was committed in that time, until little is left for the restart.
+    fn catch_up(
+        &self,
+        connection: &Connection,
+        database: &mut DatabaseFlush,
+    ) -> Result<(), Unsettled> {
+        for _ in 0..MAX_PASSES {
+            database.flush()?;
+            let log = checkpoint(connection, "NOOP")?;
+            if log.uncopied() <= MAX_BLOCKING_BYTES || self.stop.is_set() {
+                break;
+            }
+            // A reader's snapshot stops the pass.
+            if self.copy(connection, "PASSIVE")?.copied <= log.copied {
+                break;
             }
         }
         Ok(())
@@ -251,7 +276,7 @@ fn connect(path: &Path, durability: Durability) -> rusqlite::Result<Connection> 
     };
     connection.pragma_update(None, "synchronous", synchronous)?;
     sqlite::flush_checkpoints(&connection)?;
-    connection.pragma_update(None, "journal_size_limit", 16 << 20)?;
+    connection.pragma_update(None, "journal_size_limit", MAX_LOG_FILE_BYTES)?;
     connection.pragma_update(None, "cache_size", -256)?;
     Ok(connection)
 }
@@ -266,6 +291,10 @@ struct WalStatus {
 }
 
 impl WalStatus {
+    const fn uncopied(self) -> u64 {
+        self.length.saturating_sub(self.copied)
+    }
+
     /// Whether the log may get longer, given the size of the database file before and after a checkpoint. In a
     /// large database, it takes more commits until they change the same pages again.
     fn may_grow(self, before: u64, after: u64) -> bool {

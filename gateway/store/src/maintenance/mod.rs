@@ -4,6 +4,7 @@
 mod checkpoint;
 mod classes;
 mod cleanup;
+mod database_flush;
 pub(super) mod dry_run;
 mod eviction;
 mod excess_messages;
@@ -40,7 +41,7 @@ use nostr_gateway_sys::{allocator, clock::unix_now, tasks};
 use prometheus_client::metrics::gauge::Gauge;
 use rusqlite::Connection;
 
-pub(super) use checkpoint::{Checkpointing, start as start_checkpoints};
+pub(super) use checkpoint::{Checkpointing, MAX_LOG_FILE_BYTES, start as start_checkpoints};
 #[cfg(test)]
 pub(super) use cleanup::{AUTHORS_SQL, MIN_REMOVED};
 pub(super) use retention_filter::RetentionFilter;

@@ -1,16 +1,15 @@
-//! The writer's page cache: small as a rule, large during an import, and empty when nothing is written.
+//! The writer's page cache: small as a rule, large while commits are, and empty when nothing is written.
 
 use std::time::Duration;
 
 use nostr_gateway_sys::allocator;
 use rusqlite::Connection;
 
-use super::group_commit::MAX_GROUP;
-
 /// For pages that consecutive commits change. The kernel caches the others.
 const USUAL_KIB: i64 = 4_000;
-/// The commits of an import change far more pages. With the usual size, an import is 8 % slower.
-const IMPORT_KIB: i64 = 32_000;
+/// For commits of more than [`LARGE_GROUP`] commands, as in an import. In a large store, their pages would spill.
+const LARGE_KIB: i64 = 32_000;
+const LARGE_GROUP: usize = 1_024;
 /// A commit may hold this much in changed pages, because those that spill to the log are often written twice.
 const SPILL_KIB: i64 = 8_000;
 /// Memory is released after this many commands, and this long without any.
@@ -35,10 +34,9 @@ impl PageCache {
     /// Notes a commit of this many commands.
     pub(super) fn committed(&mut self, connection: &Connection, commands: usize) {
         self.writes += commands;
-        // Only imports make larger groups.
-        if commands > MAX_GROUP && !self.is_large {
+        if commands > LARGE_GROUP && !self.is_large {
             self.is_large = true;
-            resize(connection, IMPORT_KIB);
+            resize(connection, LARGE_KIB);
         }
     }
 
@@ -86,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_is_large_only_during_an_import() {
+    fn the_cache_is_large_only_while_commits_are() {
         let dir = tempfile::tempdir().unwrap();
         let connection = Connection::open(dir.path().join("db")).unwrap();
         PageCache::configure(&connection).unwrap();
@@ -98,11 +96,11 @@ mod tests {
             cached(&connection)
         };
         let mut cache = PageCache::default();
-        cache.committed(&connection, MAX_GROUP);
+        cache.committed(&connection, LARGE_GROUP);
         assert_eq!(cache.release_delay(), None);
         assert!(cached_after_a_commit() < 10_000_000);
 
-        cache.committed(&connection, MAX_GROUP + 1);
+        cache.committed(&connection, LARGE_GROUP + 1);
         assert_eq!(cache.release_delay(), Some(RELEASE_DELAY));
         assert!(cached_after_a_commit() > 20_000_000);
 

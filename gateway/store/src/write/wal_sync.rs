@@ -25,6 +25,7 @@ use std::{
 use nostr_gateway_pipeline::Seq;
 use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, config::DbConfig};
 
+use super::disk_space;
 use crate::{config::Durability, sqlite};
 
 /// SQLite continues to write to a deleted log, but a restart would not find it.
@@ -122,13 +123,22 @@ impl DurableSeq {
     }
 }
 
-/// Why a commit, a flush or the rewriting of the log failed.
+/// Why a commit, a checkpoint, a flush or the rewriting of the log failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unsettled {
     #[error("the database failed: {0}")]
     Database(#[from] rusqlite::Error),
     #[error("the disk failed: {0}")]
     Disk(#[from] io::Error),
+}
+
+impl Unsettled {
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Database(error) => disk_space::is_out_of_space(error),
+            Self::Disk(error) => disk_space::is_full(error),
+        }
+    }
 }
 
 impl WalSync {

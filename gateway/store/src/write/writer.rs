@@ -204,11 +204,7 @@ struct Failure {
 
 impl From<Unsettled> for Failure {
     fn from(error: Unsettled) -> Self {
-        let is_full = match &error {
-            Unsettled::Database(error) => disk_space::is_out_of_space(error),
-            Unsettled::Disk(error) => disk_space::is_full(error),
-        };
-        let cause = if is_full { Cause::DiskFull } else { Cause::Failure };
+        let cause = if error.is_disk_full() { Cause::DiskFull } else { Cause::Failure };
         let why = match error {
             Unsettled::Database(error) => error.into(),
             Unsettled::Disk(_) => StoreError::Other(error.to_string()),

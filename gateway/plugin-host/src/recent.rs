@@ -86,21 +86,46 @@ pub struct LogPage {
 struct Record {
     /// Orders the records of all buffers.
     number: u64,
-    entry: LogEntry,
-    /// The event's JSON, which is parsed only when the log is read.
-    event: Option<Arc<str>>,
-    bytes: usize,
+    at: u64,
+    action: LogAction,
+    shadow: bool,
+    text: Box<str>,
+    case: Option<Case>,
     is_confidential: bool,
 }
 
+/// An event and its arrival. Both stay JSON text until the log is read, because that takes a fraction of the memory.
+#[derive(Clone)]
+struct Case {
+    event: Arc<str>,
+    arrival: Box<str>,
+}
+
+impl Case {
+    fn parse(&self) -> Value {
+        let mut case: Value = serde_json::from_str(&self.arrival).unwrap_or_default();
+        case["event"] = serde_json::from_str(&self.event).unwrap_or_default();
+        case
+    }
+}
+
 impl Record {
-    fn into_entry(mut self) -> LogEntry {
-        if let Some(case) = &mut self.entry.case
-            && let Some(event) = self.event
-        {
-            case["event"] = serde_json::from_str(&event).unwrap_or_default();
+    fn event(&self) -> Option<&str> {
+        self.case.as_ref().map(|case| &*case.event)
+    }
+
+    fn bytes(&self) -> usize {
+        self.text.len() + self.case.as_ref().map_or(0, |case| case.event.len() + case.arrival.len())
+    }
+
+    fn into_entry(self) -> LogEntry {
+        LogEntry {
+            at: self.at,
+            action: self.action,
+            shadow: self.shadow,
+            text: self.text.into(),
+            case: self.case.as_ref().map(Case::parse),
         }
-        self.entry
     }
 }
 
@@ -125,11 +150,11 @@ struct RingBuffer {
 
 impl RingBuffer {
     fn push(&mut self, record: Record) {
-        self.bytes += record.bytes;
+        self.bytes += record.bytes();
         while (self.records.len() >= MAX_ENTRIES || self.bytes > MAX_BYTES)
             && let Some(oldest) = self.records.pop_front()
         {
-            self.bytes -= oldest.bytes;
+            self.bytes -= oldest.bytes();
         }
         self.records.push_back(record);
     }
@@ -164,13 +189,14 @@ impl Recent {
         shadow: bool,
         about: Option<(&Event, &Context<'_>)>,
     ) {
-        let event = about.map(|(event, _)| event.json().clone());
-        let case = about.map(|(_, context)| arrival(context));
-        let bytes = text.len() + event.as_deref().map_or(0, str::len);
-        let entry = LogEntry { at: unix_now(), action, shadow, text, case };
+        let event = about.map(|(event, _)| &**event.json());
+        let case = about.map(|(event, context)| Case {
+            event: event.json().clone(),
+            arrival: arrival(context).to_string().into(),
+        });
         let mut state = self.0.lock();
         // A shadow hides nothing, so each pass over stored events finds them again.
-        let is_same = |known: &Record| known.entry.shadow && known.event == event;
+        let is_same = |known: &Record| known.shadow && known.event() == event;
         if shadow && action == LogAction::Hide && state.verdicts.records.iter().any(is_same) {
             return;
         }
@@ -185,7 +211,8 @@ impl Recent {
             LogAction::Output => &mut state.output,
             _ => &mut state.verdicts,
         };
-        buffer.push(Record { number, entry, event, bytes, is_confidential });
+        let text = text.into();
+        buffer.push(Record { number, at: unix_now(), action, shadow, text, case, is_confidential });
     }
 
     pub fn read(&self, selection: LogSelection) -> LogPage {

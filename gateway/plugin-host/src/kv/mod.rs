@@ -106,36 +106,43 @@ impl Kv {
         Ok(())
     }
 
-    /// Saves all changes. Returns false if some could not be saved; they are kept.
+    /// Saves as many changes as there are now, so that a plugin that never stops changing its data cannot keep the
+    /// store's writer busy. The plugins take turns. Returns false if some could not be saved; they are kept.
     fn save(&self) -> bool {
-        let tables: Vec<_> = {
-            let tables = self.tables.lock();
-            tables.values().cloned().collect()
-        };
-        let mut saved = true;
-        for table in tables {
-            let _writing = self.writing.lock();
-            // Its data may have been deleted meanwhile.
-            if !self.is_open(&table) {
-                continue;
-            }
-            let labels = PluginIdLabels { plugin: table.plugin().to_owned() };
-            let bytes = i64::try_from(table.bytes()).unwrap_or(i64::MAX);
-            self.metrics.plugin_kv_bytes.get_or_create_owned(&labels).set(bytes);
-            loop {
-                let changes = table.take_changes();
-                if changes.is_empty() {
-                    break;
+        let tables = Vec::from_iter(self.tables.lock().values().cloned());
+        let mut pending = Vec::from_iter(tables.iter().map(|table| (table, table.unsaved())));
+        let mut is_saved = true;
+        while !pending.is_empty() {
+            pending.retain_mut(|(table, left)| match self.save_batch(table) {
+                Ok(count) => {
+                    *left = left.saturating_sub(count);
+                    count > 0 && *left > 0
                 }
-                if let Err(error) = self.store.save(changes.clone()) {
+                Err(error) => {
                     tracing::warn!(plugin = %table.plugin(), %error, "cannot save a plugin's data");
-                    table.mark_unsaved(&changes);
-                    saved = false;
-                    break;
+                    is_saved = false;
+                    false
                 }
-            }
+            });
         }
-        saved
+        is_saved
+    }
+
+    /// Saves some changes of one plugin. Returns their number.
+    fn save_batch(&self, table: &Arc<KvTable>) -> Result<usize, StoreError> {
+        let _writing = self.writing.lock();
+        // Its data may have been deleted since the tables were listed.
+        if !self.is_open(table) {
+            return Ok(0);
+        }
+        let labels = PluginIdLabels { plugin: table.plugin().to_owned() };
+        let bytes = i64::try_from(table.bytes()).unwrap_or(i64::MAX);
+        self.metrics.plugin_kv_bytes.get_or_create_owned(&labels).set(bytes);
+        let changes = table.take_changes();
+        if !changes.is_empty() {
+            self.store.save(changes.clone()).inspect_err(|_| table.mark_unsaved(&changes))?;
+        }
+        Ok(changes.len())
     }
 
     fn is_open(&self, table: &Arc<KvTable>) -> bool {
@@ -238,6 +245,48 @@ mod tests {
         assert_eq!(table.len(), 299);
         kv.stop();
         assert_eq!(disk.rows.lock().len(), 299);
+    }
+
+    /// Each save records its plugin, and lets the plugin `flood` change more than a batch again.
+    #[derive(Default)]
+    struct FloodedDisk {
+        flood: std::sync::OnceLock<Arc<KvTable>>,
+        saves: Mutex<Vec<String>>,
+    }
+
+    impl FloodedDisk {
+        fn change_all(&self) {
+            for n in 0..2 * MAX_CHANGES + 1 {
+                self.flood.get().unwrap().set(&n.to_string(), vec![1], None, 0).unwrap();
+            }
+        }
+    }
+
+    impl KvStore for FloodedDisk {
+        fn load(&self, _: &str) -> Result<Vec<KvPair>, StoreError> {
+            Ok(Vec::new())
+        }
+
+        fn save(&self, changes: Vec<KvChange>) -> Result<(), StoreError> {
+            let (KvChange::Set { plugin, .. } | KvChange::Removed { plugin, .. }) = &changes[0];
+            self.saves.lock().push(plugin.to_string());
+            self.change_all();
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_flood_of_changes_neither_prolongs_a_save_nor_starves_other_plugins() {
+        let disk = Arc::new(FloodedDisk::default());
+        let kv = Kv::start(disk.clone(), Arc::default()).unwrap();
+        // Only this thread saves.
+        kv.stop();
+        let quota = Quota { bytes: 100_000, keys: 1_000 };
+        assert!(disk.flood.set(kv.open("flood", quota, 0).unwrap()).is_ok());
+        disk.change_all();
+        kv.open("quiet", quota, 0).unwrap().set("key", vec![1], None, 0).unwrap();
+        assert!(kv.save());
+        assert_eq!(*disk.saves.lock(), ["flood", "quiet", "flood", "flood"]);
     }
 
     #[test]

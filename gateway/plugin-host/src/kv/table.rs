@@ -19,7 +19,7 @@ const BYTES_OF_A_KEY: u64 = 64;
 
 /// Limits for one batch of saved changes, so that events do not wait for it: changes, and bytes.
 pub const MAX_CHANGES: usize = 256;
-const MAX_BYTES: usize = 256 * 1024;
+const MAX_BYTES: usize = 64 * 1024;
 
 /// Threads read the clock before they get the lock. A larger step back means that it was set, in seconds.
 const CLOCK_TOLERANCE_S: u64 = 60;
@@ -230,6 +230,12 @@ impl KvTable {
             // If the channel is full, a wake-up is already pending.
             let _ = wake.try_send(Wake::Changed);
         }
+    }
+
+    /// The number of changes that are not saved.
+    pub fn unsaved(&self) -> usize {
+        let inner = self.inner();
+        inner.changed.len() + inner.removed.len()
     }
 
     /// Returns some unsaved changes. They count as saved from now on.

@@ -195,10 +195,11 @@ impl Database {
 
 impl OpenDatabase {
     fn new(connection: Connection) -> rusqlite::Result<Self> {
-        // With NORMAL, a power failure may lose the last batches but does not damage the file.
+        // With NORMAL, a power failure may lose the last batches but does not damage the file. Rows are only
+        // added at the end and deleted at the start, so a small cache is enough.
         connection.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; \
-             PRAGMA journal_size_limit = 4194304; \
+             PRAGMA journal_size_limit = 4194304; PRAGMA cache_size = -128; \
              CREATE TABLE IF NOT EXISTS dropped \
              (one INTEGER PRIMARY KEY, count INTEGER NOT NULL, last_at INTEGER) STRICT",
         )?;

@@ -3,7 +3,10 @@
 use std::{
     collections::{HashMap, HashSet},
     io,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -165,6 +168,7 @@ pub(super) struct Neighbor {
     pub member_of: Option<Vec<TopicName>>,
     /// Events that it sent although they were stored. Local and private ones keep counting as lacking.
     duplicates: Mutex<RecentSet<EventId>>,
+    has_delivered: AtomicBool,
 }
 
 /// A failure that is no violation.
@@ -184,7 +188,13 @@ impl Neighbor {
             connection,
             member_of: None,
             duplicates: Mutex::new(RecentSet::with_ttl(MAX_RECENT, DUPLICATE_TTL)),
+            has_delivered: AtomicBool::new(false),
         }
+    }
+
+    /// Whether an event that it has sent was stored.
+    pub fn has_delivered(&self) -> bool {
+        self.has_delivered.load(Ordering::Relaxed)
     }
 
     /// Lets earlier duplicates be fetched again, because a ban may have removed them since.
@@ -387,6 +397,7 @@ impl Neighbor {
             }
         }
         if is_stored {
+            self.has_delivered.store(true, Ordering::Relaxed);
             return Ok(());
         }
         let bytes = event.json().len();

@@ -41,6 +41,8 @@ pub(super) struct Session {
     failure_weight: u32,
     /// Whether it has needed a connection of its own.
     has_dialed: bool,
+    /// Whether it has brought an event that was lacking.
+    has_delivered: bool,
 }
 
 impl Session {
@@ -73,6 +75,7 @@ impl Session {
             quota: MAX_IDS_AT_FIRST,
             failure_weight: 1,
             has_dialed: false,
+            has_delivered: false,
         }
     }
 }
@@ -99,7 +102,9 @@ impl Members {
                 member.pass = *pass;
                 member.failures = 0;
                 member.not_before = None;
-                if session.has_dialed {
+                if session.has_delivered {
+                    member.end_spacing();
+                } else if session.has_dialed {
                     member.space_sessions(session.wanted.changed, now);
                 }
                 // The answer counts only if it leaves no gap after the previous one.
@@ -146,6 +151,7 @@ impl Members {
             let Session { wanted, quota, .. } = session;
             let is_complete =
                 follows::round(&member, wanted, since, None, &mut Asked::default(), quota).await?;
+            session.has_delivered = member.has_delivered();
             if !is_complete {
                 return Err(failure("the listing is too long"));
             }

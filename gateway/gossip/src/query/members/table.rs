@@ -26,7 +26,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 /// The time to the next pass, as a multiple of the table's age.
 const INTERVAL_GROWTH: u32 = 8;
-/// While the wanted authors keep changing, the time between two sessions with a member grows fourfold within these
+/// While the wanted authors keep changing, the time after a session that brought nothing grows fourfold within these
 /// limits. Several new follows then share one session.
 const MIN_SPACING: Duration = Duration::from_secs(2);
 const MAX_SPACING: Duration = Duration::from_secs(300);
@@ -98,6 +98,11 @@ impl Member {
         };
         self.last_change = Some(ChangeSession { version, at: now, spacing });
         self.not_before = Some(now + spacing);
+    }
+
+    /// Starts the spacing again from its minimum, because the member has had something to give.
+    pub const fn end_spacing(&mut self) {
+        self.last_change = None;
     }
 
     /// Tries a failing member again soon, because it seems to be back, or there is something new to ask.

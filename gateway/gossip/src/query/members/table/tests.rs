@@ -72,4 +72,7 @@ fn sessions_get_rarer_while_the_follows_keep_changing() {
     assert_eq!([1, 2, 3, 4, 5, 6].map(|version| session(version, 0)), [2, 8, 32, 128, 300, 300]);
     assert_eq!(session(6, 0), 0, "a pass without a change");
     assert_eq!(session(7, 300), 2, "after ten quiet minutes");
+    member.end_spacing();
+    member.space_sessions(8, now);
+    assert_eq!(member.not_before, Some(now + MIN_SPACING), "after a session that brought events");
 }

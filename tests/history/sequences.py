@@ -8,6 +8,7 @@ import access_operations as access
 import answer_operations as answers
 import background
 import community_operations as community
+import context_operations as context
 import faulty_operations as faulty
 import file_operations as files
 import member_operations as members
@@ -92,6 +93,7 @@ def faults(world: World) -> None:
     desktop, laptop, server, phone, small = world.gateways
     # The failure must outlast a restart and a restore, until healing retries it.
     fail_delivery(world)
+    do(world, laptop, context.ask_in_vain)
     do(world, phone, op.note, op.kill)
     do(world, small, op.stop)
     do(world, laptop, op.note, op.freeze)

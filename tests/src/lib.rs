@@ -38,7 +38,7 @@ pub use dht::Testnet;
 pub use gateway::{CommandResult, Gateway, GatewayBuilder};
 pub use keyring::{Keyring, SessionBus};
 pub use lan::{Lan, Mapping};
-pub use netns::{Namespace, Network};
+pub use netns::{Namespace, Network, Traffic};
 pub use realistic_events::realistic_events;
 pub use reference_relay::{ReferenceRelay, free_port};
 pub use scripted::ScriptedRelay;

@@ -30,6 +30,12 @@ pub struct Namespace {
     address: Ipv4Addr,
 }
 
+/// The packets of a host. Their bytes include the IP headers.
+pub struct Traffic {
+    pub packets: u64,
+    pub bytes: u64,
+}
+
 impl Network {
     /// Creates a network for a measurement. If that is impossible here, reports why and returns `None`.
     pub fn available(measurement: &str) -> Option<Self> {
@@ -107,7 +113,7 @@ impl Network {
         }
     }
 
-    /// Undoes [`Self::part`].
+    /// Undoes [`Self::partition`].
     pub fn heal(&self, one: &Namespace, other: &Namespace) {
         for (here, there) in [(one, other), (other, one)] {
             let address = format!("{}/32", there.address);
@@ -184,6 +190,32 @@ impl Namespace {
              type filter hook {hook} priority 0;\n{rule}\n}}\n}}\n"
         );
         self.nft(&rules);
+    }
+
+    /// Starts counting this host's traffic with peers, the DHT and the iroh relay, in both directions.
+    pub fn count_traffic(&self) {
+        let chain = |hook: &str| {
+            format!(
+                "chain {hook} {{ type filter hook {hook} priority 0; meta l4proto udp counter name wire; \
+                 tcp sport 3340 counter name wire; tcp dport 3340 counter name wire; }}"
+            )
+        };
+        self.nft(&format!(
+            "table inet wire {{ counter wire {{ }}\n{}\n{}\n}}\n",
+            chain("input"),
+            chain("output")
+        ));
+    }
+
+    /// What was counted since [`Self::count_traffic`].
+    pub fn traffic(&self) -> Traffic {
+        let output = self.command(Path::new("nft")).args(["list", "counters"]).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        let number_after = |name: &str| {
+            let word = text.split_whitespace().skip_while(|word| *word != name).nth(1);
+            word.unwrap_or_else(|| panic!("no counter: {text}")).parse().unwrap()
+        };
+        Traffic { packets: number_after("packets"), bytes: number_after("bytes") }
     }
 
     /// Applies nftables rules.

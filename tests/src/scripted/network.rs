@@ -134,6 +134,12 @@ impl Network {
         self.relays.iter().map(|relay| relay.counts().event_bytes_sent).sum()
     }
 
+    /// The filters of all REQs, and the reconciliations, that the relays have received.
+    pub fn requests(&self) -> u64 {
+        let counts = self.relays.iter().map(|relay| relay.counts());
+        counts.map(|counts| counts.filters + counts.verb("NEG-OPEN")).sum()
+    }
+
     fn add_author(&mut self) {
         let mut relays = Vec::new();
         if self.random.share() >= WITHOUT_LIST {

@@ -217,11 +217,12 @@ async fn measure_reports_streams() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn measure_reports_plugins() {
-    let rows = measure("plugins call alone chain swap traps apply", 17).await;
+    let rows = measure("plugins call alone chain queries swap traps apply", 18).await;
     for (prefix, count) in [
         ("a call: ", 2),
         ("alone: ", 2),
         ("publishing through five ", 2),
+        ("queries through a read hook", 1),
         ("refused, ", 4),
         ("stored, ", 4),
         ("50 traps", 1),

@@ -26,6 +26,7 @@ mod client_quirks;
 mod community;
 mod control;
 mod conversations;
+mod costs;
 mod count;
 mod deletion;
 mod discovery;

@@ -1,9 +1,9 @@
 //! Measures memory, disk space and startup time of a gateway with many events (Linux).
 
-use std::{fs, ops::Range, path::Path, process::Command, time::Duration};
+use std::{fs, ops::Range, path::Path, time::Duration};
 
 use nostr_gateway_tests::{
-    Child, Gateway, GatewayBuilder, events, free_port, http,
+    Gateway, GatewayBuilder, events, free_port, http,
     load::{self, Notes},
     proc::written_bytes,
     report::{Row, Samples},
@@ -18,12 +18,11 @@ use tokio::{
 
 use crate::{
     Measurement, named,
-    setup::{Setup, events_file, status_kib},
+    setup::{COMMAND_TIMEOUT, Setup, events_file, status_kib},
 };
 
 /// Events in one import.
 const BATCH: usize = 1_000_000;
-pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 const GIFT_WRAP: u16 = 1_059;
 
 pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
@@ -49,14 +48,21 @@ async fn publish(setup: &Setup) -> Vec<Row> {
 
 /// Publishes events with the command `bench`, and returns its report.
 async fn bench(setup: &Setup, gateway: &Gateway, count: usize, seed: u8) -> Value {
-    let mut command = Command::new(&setup.gateway);
-    command.args(["bench", &gateway.url(), "--only=publish", "--json=-"]);
-    command.args([format!("--events={count}"), format!("--pid={}", gateway.pid())]);
-    command.args(["--authors", setup.or("3000", "20"), "--seed", &seed.to_string()]);
-    command.arg("--cache").arg(gateway.config_file().parent().unwrap());
-    let mut bench = Child::spawn("bench", command);
-    assert!(bench.exit(COMMAND_TIMEOUT).await.success(), "{:?}", bench.stderr());
-    serde_json::from_str::<Value>(&bench.stdout().join("\n")).unwrap()["publish"].take()
+    let events = format!("--events={count}");
+    let seed = format!("--seed={seed}");
+    setup.bench(gateway, &["--only=publish", &events, &seed]).await["publish"].take()
+}
+
+struct Published {
+    rate: f64,
+    p99_ms: f64,
+    /// Written for each event.
+    kilobytes: f64,
+}
+
+struct Turn {
+    empty: Published,
+    large: Published,
 }
 
 /// Publishes to an empty store and to a large one by turns, and then one event a second to the large one.
@@ -71,26 +77,32 @@ async fn growth(setup: &Setup) -> Vec<Row> {
     };
     let publish = async |gateway: &Gateway, seed: u8| {
         let before = kilobytes(gateway).await;
-        let rate = bench(setup, gateway, count, seed).await["per_second"].as_f64().unwrap();
-        (rate, (kilobytes(gateway).await - before) / count as f64)
+        let report = bench(setup, gateway, count, seed).await;
+        Published {
+            rate: report["per_second"].as_f64().unwrap(),
+            p99_ms: report["ok"]["p99_ms"].as_f64().unwrap(),
+            kilobytes: (kilobytes(gateway).await - before) / count as f64,
+        }
     };
     let mut turns = Vec::new();
     for seed in 2..setup.or(5, 3) {
-        let (empty_rate, empty_written) = publish(&setup.sharing().start().await, seed).await;
-        let (rate, written) = publish(&large, seed).await;
-        turns.push([rate / empty_rate, written, empty_written]);
+        let empty = publish(&setup.sharing().start().await, seed).await;
+        turns.push(Turn { empty, large: publish(&large, seed).await });
     }
-    let [ratio, written, empty_written] =
-        [0, 1, 2].map(|at| Samples::of(turns.iter().map(|turn| turn[at])).median());
+    let median = |figure: fn(&Turn) -> f64| Samples::of(turns.iter().map(figure)).median();
+    let ratio = median(|turn| turn.large.rate / turn.empty.rate);
+    let written = median(|turn| turn.large.kilobytes);
     let (notes, before) = (Notes::sign(setup.or(60, 2)), kilobytes(&large).await);
     load::write(large.url(), notes.clone(), 0, 1, Some(1.0)).await;
     let single = (kilobytes(&large).await - before) / notes.count() as f64;
     vec![
-        Row::new(format!("publishing with {stored} stored"), "ratio ≥ 0.75, ≤ 15 kB")
+        Row::new(format!("publishing with {stored} stored"), "ratio ≥ 0.8, ≤ 13 kB")
             .figure("ratio to empty", ratio)
             .figure("kB written per event", written)
-            .figure("when empty", empty_written)
-            .met(ratio >= 0.75 && written <= 15.0),
+            .figure("when empty", median(|turn| turn.empty.kilobytes))
+            .figure("OK p99 ms", median(|turn| turn.large.p99_ms))
+            .figure("p99 when empty", median(|turn| turn.empty.p99_ms))
+            .met(ratio >= 0.8 && written <= 13.0),
         Row::new("one event a second", "≤ 30 kB")
             .figure("kB written per event", single)
             .met(single <= 30.0),

@@ -5,17 +5,20 @@ use std::{
     fs,
     io::{BufWriter, Write},
     path::PathBuf,
+    process::Command,
     sync::Arc,
     time::Duration,
 };
 
 use clap::Args;
-use nostr_gateway_tests::{Gateway, GatewayBuilder, Namespace, Testnet, events};
+use nostr_gateway_tests::{Child, Gateway, GatewayBuilder, Namespace, Testnet, events};
 use nostr_sdk::Event;
+use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 pub const TOPIC: &str = "town";
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Time limit for gateways to connect; beyond it the measurement fails.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -136,6 +139,17 @@ impl Setup {
         }
         settle(&gateways).await;
         gateways
+    }
+
+    /// Runs the command `bench` against a gateway, and returns its report.
+    pub async fn bench(&self, gateway: &Gateway, arguments: &[&str]) -> Value {
+        let mut command = Command::new(&self.gateway);
+        command.args(["bench", &gateway.url(), "--json=-"]).args(arguments);
+        command.args(["--authors", self.or("3000", "20"), "--pid", &gateway.pid().to_string()]);
+        command.arg("--cache").arg(gateway.config_file().parent().unwrap());
+        let mut bench = Child::spawn("bench", command);
+        assert!(bench.exit(COMMAND_TIMEOUT).await.success(), "{:?}", bench.stderr());
+        serde_json::from_str(&bench.stdout().join("\n")).unwrap()
     }
 
     /// Starts a gateway on a separate host that discovers peers in a DHT.

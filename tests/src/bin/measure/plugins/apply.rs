@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{fixtures::blocklist, load::Frames, publish};
 use crate::{
-    scale::{COMMAND_TIMEOUT, author_keys, fill},
-    setup::Setup,
+    scale::{author_keys, fill},
+    setup::{COMMAND_TIMEOUT, Setup},
 };
 
 const PLUGIN: &str = "blocklist";

@@ -46,6 +46,21 @@ pub fn store_fixture(builder: &GatewayBuilder, id: &str, more: &str) {
     fs::write(builder.data_dir().join("grants.toml"), grants).unwrap();
 }
 
+/// Installs the fixture with a read hook. It accepts the queries of `bench`.
+pub fn query_fixture(builder: &GatewayBuilder, id: &str) {
+    let folder = builder.plugin_folder(id);
+    let component = "fixtures-jobs.wasm";
+    fs::copy(plugins().join("fixtures-jobs").join(component), folder.join(component)).unwrap();
+    let manifest = format!(
+        "id = \"{id}\"\nversion = \"1.0.0\"\nworld = \"event-filter\"\nfile = \"{component}\"\n\
+         capabilities = [\"log\", \"config\", \"facts\", \"jobs\", \"kv\", \"queries\", \"private-data\"]\n\
+         optional_capabilities = [\"lookup\", \"hiding\", \"downloads\", \"http\"]\ndownload_urls = \"urls\"\n"
+    );
+    fs::write(folder.join("plugin.toml"), manifest).unwrap();
+    let grants = format!("[{id}]\ngrant = [\"kv\", \"queries\", \"private-data\"]\n");
+    fs::write(builder.data_dir().join("grants.toml"), grants).unwrap();
+}
+
 /// Installs the shipped blocklist under this id, with these authors and entries that match no event.
 pub fn blocklist(builder: &GatewayBuilder, id: &str, blocked: &[String]) {
     let folder = builder.plugin_folder(id);

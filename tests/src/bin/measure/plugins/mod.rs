@@ -5,6 +5,7 @@ mod apply;
 mod fixtures;
 mod hostile;
 mod load;
+mod queries;
 mod swap;
 
 use std::time::Duration;
@@ -24,11 +25,14 @@ use crate::{
     setup::{Setup, status_kib},
 };
 
+const TRAP_ROUNDS: usize = 5;
+
 pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
     vec![
         named("call", call(setup)),
         named("alone", async move { alone::rows(setup) }),
         named("chain", chain(setup)),
+        named("queries", queries::row(setup)),
         named("swap", swap::rows(setup)),
         named("traps", traps(setup)),
         named("hostile", hostile::rows(setup)),
@@ -126,12 +130,19 @@ async fn traps(setup: &Setup) -> Row {
     let times = setup.or(1_000, 50);
     // Warm up, so that caches and pools are filled.
     trap(times / 10).await;
-    let before = status_kib(&gateway, "VmRSS:");
-    let took = trap(times).await;
-    let after = status_kib(&gateway, "VmRSS:");
+    let mut resident = vec![status_kib(&gateway, "VmRSS:")];
+    let mut took = Duration::ZERO;
+    // The plugin's log keeps 1,000 entries of each type, so it grows only in the first round.
+    for _ in 0..TRAP_ROUNDS {
+        took += trap(times).await;
+        resident.push(status_kib(&gateway, "VmRSS:"));
+    }
+    let first = resident[1] - resident[0];
+    let later = (resident[TRAP_ROUNDS] - resident[1]) / (TRAP_ROUNDS - 1) as f64;
     Row::new(format!("{times} traps"), "memory flat: less than 1 MiB more")
-        .figure("resident before KiB", before)
-        .figure("after KiB", after)
-        .figure("mean ms until OK", took.as_secs_f64() * 1e3 / times as f64)
-        .met(after <= before + 1_024.0)
+        .figure("resident before KiB", resident[0])
+        .figure("growth by the first KiB", first)
+        .figure("by each further round KiB", later)
+        .figure("mean ms until OK", took.as_secs_f64() * 1e3 / (TRAP_ROUNDS * times) as f64)
+        .met(first.max(later) <= 1_024.0)
 }

@@ -17,7 +17,6 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::counted_bytes;
 use crate::setup::{Setup, TOPIC, events_file, has_stored, settle, status_kib};
 use plain::Peer;
 
@@ -148,7 +147,7 @@ async fn flood_from(setup: &Setup, plain_peers: usize) -> Row {
     let (_, (), (), cpu) = tokio::join!(flooding, write(&followed), write(&strangers), second_half);
     load::wait_for_delivery(&listeners.each_ref(), Duration::from_secs(5)).await;
     let growth = directory_bytes(&target).saturating_sub(size) as f64 / 1e6;
-    let downloaded = hosts.as_ref().map(|hosts| counted_bytes(&hosts[0]) as f64 / 1e6);
+    let downloaded = hosts.as_ref().map(|hosts| hosts[0].traffic().bytes as f64 / 1e6);
     let [of_friend, of_stranger] =
         listeners.each_ref().map(|listener| Latencies::of([listener], from, Instant::now()));
     let arrived = 100.0 * (1.0 - of_stranger.missing as f64 / strangers.count() as f64);

@@ -12,7 +12,7 @@ use nostr_gateway_tests::{
 };
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{count_traffic, counted_bytes, listen, network};
+use super::{listen, network};
 use crate::setup::{Setup, TOPIC, beside, settle};
 
 async fn libtorrent(network: &Network) -> (Testnet, Namespace) {
@@ -258,12 +258,12 @@ pub async fn gone(setup: &Setup) -> Row {
     // Dropping a gateway kills it.
     gateways.drain(..4);
     let (killed_at, minute) = (Instant::now(), Duration::from_secs(setup.or(60, 1)));
-    count_traffic(&hosts[4]);
+    hosts[4].count_traffic();
     let rate = async |from: u32, until: u32| {
         sleep_until(killed_at + minute * from).await;
-        let before = counted_bytes(&hosts[4]);
+        let before = hosts[4].traffic().bytes;
         sleep_until(killed_at + minute * until).await;
-        (counted_bytes(&hosts[4]) - before) as f64 / 1e3 / (minute * (until - from)).as_secs_f64()
+        (hosts[4].traffic().bytes - before) as f64 / 1e3 / (minute * (until - from)).as_secs_f64()
     };
     let (early, late) = (rate(1, 5).await, rate(10, 14).await);
     Row::new("four peers are gone", "≤ 2 kB/s after 1 minute, ≤ 0.2 after 10")
@@ -289,9 +289,9 @@ pub async fn idle(setup: &Setup) -> Row {
 
 /// The traffic of a gateway in MB a day, and its share of a core in percent.
 async fn idle_cost(host: &Namespace, gateway: &Gateway, seconds: u64) -> (f64, f64) {
-    count_traffic(host);
+    host.count_traffic();
     let cpu = cpu_seconds(gateway);
     sleep(Duration::from_secs(seconds)).await;
     let cpu = 100.0 * (cpu_seconds(gateway) - cpu) / seconds as f64;
-    (counted_bytes(host) as f64 / 1e6 * 86_400.0 / seconds as f64, cpu)
+    (host.traffic().bytes as f64 / 1e6 * 86_400.0 / seconds as f64, cpu)
 }

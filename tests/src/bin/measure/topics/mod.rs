@@ -4,11 +4,11 @@ mod flood;
 mod internet;
 mod moderation;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, Namespace, Network, Testnet,
+    Gateway, GatewayBuilder, Network, Testnet,
     load::{self, Latencies, Listener, Notes},
     proc::{cpu_seconds, private_bytes},
     report::Row,
@@ -136,13 +136,13 @@ async fn late(setup: &Setup) -> Row {
     let writers = (0..4).map(|n| load::write(a.topic_url(TOPIC), notes.clone(), n, 4, None));
     join_all(writers).await;
     let builder = on(setup.knowing("B", &[&a]).await.without_budgets(), 1);
-    hosts.iter().for_each(|hosts| count_traffic(&hosts[1]));
+    hosts.iter().for_each(|hosts| hosts[1].count_traffic());
     let from = Instant::now();
     let b = builder.start().await;
     let took = has_stored(&b, notes.count(), Duration::from_millis(500)).await - from;
     let counted = b.metric("nostr_gateway_sync_bytes_total").await;
     let share = |bytes: u64| bytes as f64 / notes.bytes as f64;
-    let wire = hosts.as_ref().map_or(counted, |hosts| counted_bytes(&hosts[1]));
+    let wire = hosts.as_ref().map_or(counted, |hosts| hosts[1].traffic().bytes);
     let wire = share(wire);
     Row::new(format!("late joiner, {} events", notes.count()), "≤ 30 s, ≤ 1.3 × the events' bytes")
         .figure("complete after s", took.as_secs_f64())
@@ -234,27 +234,4 @@ async fn memory(setup: &Setup) -> Row {
     Row::new(format!("{} topics, idle", names.len()), "≤ 150 MB private")
         .figure("private MB", megabytes)
         .met(megabytes <= 150.0)
-}
-
-/// Starts counting a host's traffic with peers, the DHT and the iroh relay, IP headers included.
-fn count_traffic(host: &Namespace) {
-    let chain = |hook: &str| {
-        format!(
-            "chain {hook} {{ type filter hook {hook} priority 0; meta l4proto udp counter name wire; \
-             tcp sport 3340 counter name wire; tcp dport 3340 counter name wire; }}"
-        )
-    };
-    host.nft(&format!(
-        "table inet wire {{ counter wire {{ }}\n{}\n{}\n}}\n",
-        chain("input"),
-        chain("output")
-    ));
-}
-
-/// Bytes counted since [`count_traffic`].
-fn counted_bytes(host: &Namespace) -> u64 {
-    let output = host.command(Path::new("nft")).args(["list", "counters"]).output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    let (_, bytes) = text.split_once(" bytes ").unwrap_or_else(|| panic!("no counter: {text}"));
-    bytes.split_whitespace().next().unwrap().parse().unwrap()
 }

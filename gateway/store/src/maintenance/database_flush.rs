@@ -23,13 +23,16 @@ impl DatabaseFlush {
         Self { path: path.to_owned(), file: None }
     }
 
+    /// Does nothing while the file cannot be opened, because the restart also works without this.
     pub fn flush(&mut self) -> io::Result<()> {
-        let file = match &self.file {
-            Some(file) => file,
+        if self.file.is_none() {
             #[allow(clippy::disallowed_methods, reason = "never closed where that releases locks")]
-            None => self.file.insert(File::options().write(true).open(&self.path)?),
-        };
-        sqlite::flush(file)
+            match File::options().write(true).open(&self.path) {
+                Ok(file) => self.file = Some(file),
+                Err(error) => tracing::debug!(%error, "cannot open the database to flush it"),
+            }
+        }
+        self.file.as_ref().map_or(Ok(()), sqlite::flush)
     }
 }
 
@@ -65,11 +68,22 @@ mod tests {
             let mut texts = descriptors.flat_map(|entry| std::fs::read_to_string(entry.path()));
             texts.any(|text| text.contains("POSIX") && text.contains(&format!(":{inode} ")))
         };
-        DatabaseFlush::new(&path).flush().unwrap();
+        let mut handle = DatabaseFlush::new(&path);
+        handle.flush().unwrap();
+        assert!(handle.file.is_some());
+        drop(handle);
         assert!(is_locked());
 
         #[allow(clippy::disallowed_methods, reason = "shows what an ordinary handle does")]
         drop(File::open(&path).unwrap());
         assert!(!is_locked());
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_does_not_fail_the_checkpoint() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("moved");
+        DatabaseFlush::new(&path).flush().unwrap();
+        assert!(!path.exists());
     }
 }

@@ -199,7 +199,10 @@ class World:
             digest = at.upload(self.keys[author], name.encode().ljust(FILE_BYTES))
             tags = [*tags, ["x", digest]]
         elif kind == NOTE and PRIVATE_TOPIC not in at.topics:
-            tags = [*tags, *(["x", foreign] for foreign in list(self.files)[-2:])]
+            # An uploader who names a file in the second private topic shares it there.
+            may_share = at in self.club and topic in (None, SECOND_TOPIC)
+            foreign = [named for named, note in self.files.items() if not (may_share and note.author == author)]
+            tags = [*tags, *(["x", named] for named in foreign[-2:])]
         signed = self.keys[author].sign(kind, created_at, tags, content)
         event = Event(signed, author, at.name, topic or at.topics[0])
         self.events.append(event)

@@ -135,6 +135,20 @@ def unhidden(now: Snapshot) -> Iterator[Case]:
                 yield Case(not is_shown, f"{at} has shown the hidden {event}", event, [at])
 
 
+def unindexed(now: Snapshot) -> Iterator[Case]:
+    """Clients find notes by their tags, also the newest ones, whose index a kill or a restore has taken."""
+    for at in now.world.gateways:
+        for letter in "epqt":
+            notes = [event for event in now.stored[at] if event.kind == NOTE and event.tags(letter)]
+            if not notes:
+                continue
+            by_id = {"ids": [note.id for note in notes]}
+            by_tag = {f"#{letter}": sorted({note.tags(letter)[-1] for note in notes})}
+            # A note may be removed meanwhile.
+            before, found, after = at.count(by_id, by_tag, by_id)
+            yield Case(found >= min(before, after), f"{at} finds {found} of {after} notes by #{letter}", None, [at])
+
+
 def lost(now: Snapshot) -> Iterator[Case]:
     """An acknowledged event stays at its gateway, in its topics. So a public version outlives private ones."""
     for at in now.world.gateways:
@@ -337,7 +351,7 @@ def misbehaved(world: World) -> Iterator[Case]:
 
 
 ALWAYS = [leaked, leaked_to_removed, leaked_file, leaked_by_plugin, misplaced, unhidden, oversent, lost_in_restore]
-ALWAYS += [lost_file]
+ALWAYS += [lost_file, unindexed]
 EVENTUALLY = [lost, unapplied, obsolete, diverged, incomplete, unrouted, without_context, incomplete_timeline]
 EVENTUALLY += [unbridged_down, unbridged_up, unbridged_deletion]
 EVENTUALLY_FILES = [missing_file, hidden_file, obsolete_file]

@@ -292,6 +292,11 @@ class Gateway:
         with closing(client.connect(f"ws://127.0.0.1:{port}", host, origin)) as relay:
             return self.request(relay, filter)
 
+    def count(self, *filters: object) -> list[int]:
+        """Counts the events of each filter, one after the other. This causes no lookup."""
+        with closing(client.connect(self.url(None))) as relay:
+            return [exchange(relay, ["COUNT", "count", filter], "COUNT")[2]["count"] for filter in filters]
+
     def query(self, filter: object, listen: float = 0) -> None:
         """Reads stored events, and new ones until `listen` seconds pass without any. Records the hidden ones."""
         with closing(client.connect(self.url(None))) as relay:

@@ -2,14 +2,12 @@
 
 use std::path::Path;
 
-use nostr_gateway_protocol::Event;
-use rusqlite::{Connection, OpenFlags, OptionalExtension, params};
+use rusqlite::{Connection, OpenFlags};
 
 use super::{
     maintenance,
     open::{self, OpenError},
-    sqlite,
-    tag_keys::tag_keys,
+    sqlite, tag_index,
     write::{deletion_requests, page_cache::PageCache},
 };
 use crate::sqlite::BUSY_TIMEOUT;
@@ -39,42 +37,9 @@ pub(super) fn open(path: &Path) -> Result<(Connection, Vec<Connection>), OpenErr
     // The checkpoint thread does it.
     write.pragma_update(None, "wal_autocheckpoint", 0).map_err(failed)?;
     write.set_prepared_statement_cache_capacity(64);
-    fill_tags(&mut write).map_err(failed)?;
+    tag_index::fill_if_missing(&mut write).map_err(failed)?;
     deletion_requests::apply_stored_requests(&mut write).map_err(failed)?;
     let read =
         (0..READERS).map(|_| open::reader(path)).collect::<Result<_, _>>().map_err(failed)?;
     Ok((write, read))
-}
-
-/// The value of `tags_version` in the table `state` when the tag index matches [`tag_keys`].
-const TAGS_VERSION: i64 = 1;
-
-/// Rebuilds the tag index of a file from an earlier version. Runs once, in one transaction.
-pub(super) fn fill_tags(connection: &mut Connection) -> Result<(), rusqlite::Error> {
-    let version: Option<i64> = connection
-        .query_row("SELECT value FROM state WHERE name = 'tags_version'", [], |row| row.get(0))
-        .optional()?;
-    if version == Some(TAGS_VERSION) {
-        return Ok(());
-    }
-    let transaction = connection.transaction()?;
-    transaction.execute("DELETE FROM tags", [])?;
-    {
-        let mut events = transaction.prepare("SELECT row, json FROM events ORDER BY row")?;
-        let mut insert =
-            transaction.prepare("INSERT INTO tags (key, created_at, event) VALUES (?1, ?2, ?3)")?;
-        let mut rows = events.query([])?;
-        while let Some(found) = rows.next()? {
-            let row: i64 = found.get(0)?;
-            let Ok(event) = Event::parse(found.get_ref(1)?.as_str()?) else { continue };
-            for key in tag_keys(&event) {
-                insert.execute(params![key, event.created_at.cast_signed(), row])?;
-            }
-        }
-    }
-    transaction.execute(
-        "INSERT OR REPLACE INTO state (name, value) VALUES ('tags_version', ?1)",
-        [TAGS_VERSION],
-    )?;
-    transaction.commit()
 }

@@ -96,15 +96,17 @@ impl EventReader for Store {
         &self,
         names: BTreeSet<Reference>,
     ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
-        self.find_context(names, read::context::named_rows)
+        self.find_context(names, |connection, memory, _, name| {
+            read::context::named_rows(connection, memory, name)
+        })
     }
 
     fn answers(
         &self,
         targets: BTreeSet<Reference>,
     ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
-        self.find_context(targets, |connection, _, target| {
-            read::context::answer_rows(connection, target)
+        self.find_context(targets, |connection, _, tags, target| {
+            read::context::answer_rows(connection, tags, target)
         })
     }
 

@@ -5,6 +5,13 @@ use std::collections::BTreeSet;
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension, params};
 
+/// The position of an event in an index. Newer events compare greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RowPosition {
+    pub created_at: i64,
+    pub row: i64,
+}
+
 /// The row of a stored event.
 pub(super) fn row_of(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<i64>> {
     connection

@@ -12,7 +12,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent};
 use nostr_gateway_sys::clock::unix_now;
 
-use crate::{Store, discarded, read, write, write::queue::WriteCommand};
+use crate::{Store, discarded, read, tag_index::TagIndex, write, write::queue::WriteCommand};
 
 impl EventWriter for Store {
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
@@ -69,7 +69,8 @@ impl EventWriter for Store {
     fn successor(&self, event: &Event, topic: &TopicName) -> Result<Option<Event>, StoreError> {
         self.readers.with_own_connection(|connection| {
             let snapshot = connection.unchecked_transaction()?;
-            Ok(read::successor::find(&snapshot, event, topic, self.is_private(topic))?)
+            let tags = TagIndex::new(&snapshot, &self.memory.tags);
+            Ok(read::successor::find(&snapshot, &tags, event, topic, self.is_private(topic))?)
         })
     }
 

@@ -75,6 +75,7 @@ pub mod sqlite;
 mod start;
 mod stream_retries;
 mod tables;
+mod tag_index;
 mod tag_keys;
 mod topic_members;
 mod totals;

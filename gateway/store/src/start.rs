@@ -22,6 +22,7 @@ use crate::{
     search::{self, IndexerConfig},
     sqlite,
     tables::SmallTables,
+    tag_index::TagWriter,
     write::{
         self,
         disk_space::{DiskSpace, disk_size},
@@ -85,6 +86,13 @@ impl Store {
             tasks::blocking(move || connections::open(&path))
         };
         let (write, read) = connections.await.map_err(|e| OpenError::system(&path, &e))??;
+        let memory = Arc::new(MemoryIndex::default());
+        let loaded = {
+            let (tail, damage) = (memory.tags.clone(), memory.damage.clone());
+            tasks::blocking(move || (TagWriter::load(&write, tail, &damage), write))
+        };
+        let (tags, write) = loaded.await.map_err(|e| OpenError::system(&path, &e))?;
+        let tags = tags.map_err(|e| OpenError::sqlite(&path, &e))?;
         let instance = if config.search {
             Some(search::switch_on(&write))
         } else {
@@ -97,7 +105,6 @@ impl Store {
         LastEvents::load(&read[0], &metrics).map_err(|e| OpenError::sqlite(&path, &e))?;
         metrics.events_held.set(i64::try_from(stored_at_start).unwrap_or(i64::MAX));
         let recent_log = Arc::new(RecentLog::new(head));
-        let memory = Arc::new(MemoryIndex::default());
         let has_private = read[0].prepare(audience::ANY_PRIVATE).and_then(|mut any| any.exists([]));
         if has_private.map_err(|e| OpenError::sqlite(&path, &e))? {
             memory.note_audience(Audience::Private);
@@ -116,7 +123,7 @@ impl Store {
                 batch_log_writes: config.batch_log_writes,
             };
             tasks::thread("store-writer", move || {
-                write::writer::run(write, &disk, space, &commands, &shared);
+                write::writer::run(write, &disk, space, tags, &commands, &shared);
             })
         };
         let thread = thread.map_err(|e| OpenError::system(&path, &e))?;

@@ -1,9 +1,9 @@
 //! Clients that publish events of all sorts until the gateway stops.
 
 use futures_util::{SinkExt, StreamExt};
-use nostr_gateway_tests::{REPLY_TIMEOUT, events};
+use nostr_gateway_tests::{REPLY_TIMEOUT, RawClient, events};
 use nostr_sdk::{Event, Keys};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::{
     connect_async,
@@ -129,5 +129,14 @@ impl Author {
             }
             sleep(self.random.millis(0..30)).await;
         }
+    }
+}
+
+/// Checks that a gateway finds these notes of [`Author::note`] by their ids, and also by a tag that all of them have.
+pub async fn assert_served(client: &mut RawClient, notes: &[String]) {
+    client.assert_stored(notes).await;
+    for ids in notes.chunks(200) {
+        let tagged = client.count(&[json!({"ids": ids, "#r": ["x"]})]).await;
+        assert_eq!(tagged, ids.len() as u64, "the tag index lacks some of {ids:?}");
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     GATEWAY,
-    clients::Author,
+    clients::{Author, assert_served},
     gateway,
     image::{Disk, Flushes},
     ledger::{Accepted, Fate, Ids, Ledger},
@@ -118,7 +118,7 @@ async fn record_with_neighbor(random: &mut Random) -> Recording {
     while accepted.ids().len() <= 200 {
         number += 1;
         let word = format!("number{number}x");
-        let note = events::note(&keys, &word);
+        let note = events::event(&keys, 1, &word, &[&["r", "x"]], events::now());
         let id = note.id.to_hex();
         ledger.sent(id.clone(), events::now(), Fate::Note);
         publisher.publish_accepted(&note).await;
@@ -270,7 +270,7 @@ impl Recording {
     async fn serves(&self, rebuilt: GatewayBuilder, accepted: &Ids) {
         let gateway = rebuilt.start().await;
         let mut client = RawClient::connect(&gateway.url()).await;
-        client.assert_stored(&self.ledger.lasting(accepted)).await;
+        assert_served(&mut client, &self.ledger.lasting(accepted)).await;
         client.publish_accepted(&events::note(&Keys::generate(), "afterwards")).await;
         poll_until("full-text search works", SOON, async || {
             let found = client.stored_ids(&[json!({"search": "afterwards", "limit": 5})]).await;

@@ -55,6 +55,7 @@ pub const PROMISES: [Promise; 15] = [
                 WHERE events.created_at IS NOT tags.created_at",
         damage: "INSERT INTO tags (key, created_at, event) VALUES (1, 1, 1000000)",
     },
+    // The tags of the newest events may be in memory only. `clients::assert_served` asks the gateway for them.
     Promise {
         broken: "an event has more or fewer tags in the index than in its text",
         query: "WITH named AS ( \
@@ -64,8 +65,9 @@ pub const PROMISES: [Promise; 15] = [
                   GROUP BY row), \
                 indexed AS (SELECT event, count(*) AS n FROM tags GROUP BY event) \
                 SELECT count(*) FROM named FULL JOIN indexed USING (event) \
-                WHERE named.n IS NOT indexed.n",
-        damage: "DELETE FROM tags WHERE event = (SELECT max(event) FROM tags)",
+                WHERE named.n IS NOT indexed.n AND (coalesce(indexed.n, 0) > coalesce(named.n, 0) \
+                  OR event <= (SELECT value FROM state WHERE name = 'tags_complete'))",
+        damage: "DELETE FROM tags WHERE event = (SELECT min(event) FROM tags)",
     },
     Promise {
         broken: "a membership has no event",

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::{
     GATEWAY,
-    clients::Author,
+    clients::{Author, assert_served},
     ledger::{Accepted, Ids, Ledger},
     random::Random,
     tables,
@@ -162,7 +162,7 @@ impl Town {
             lasting.swap_remove(random.within(0..lasting.len() as u64) as usize);
         }
         let mut client = RawClient::connect(&gateway.url()).await;
-        client.assert_stored(&lasting).await;
+        assert_served(&mut client, &lasting).await;
         poll_until("words are found", SOON, async || {
             let found = client.stored_ids(&[json!({"search": "word", "limit": 5})]).await;
             (lasting.is_empty() || !found.is_empty()).then_some(())

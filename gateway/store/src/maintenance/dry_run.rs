@@ -26,6 +26,7 @@ use super::{
 use crate::{
     config::{RetentionConfig, StorageConfig},
     open,
+    tag_index::TagTail,
     totals::{self, Total, WHOLE_STORE},
 };
 
@@ -129,6 +130,7 @@ fn check_format(connection: &Connection) -> Result<(), StoreError> {
 /// An [`Evictor`] that changes nothing.
 struct DryRun<'a> {
     database: &'a Connection,
+    no_tail: TagTail,
     owners: Arc<BTreeSet<PublicKey>>,
     admitted: BTreeSet<PublicKey>,
     now: u64,
@@ -172,6 +174,7 @@ impl<'a> DryRun<'a> {
         }
         Ok(Self {
             database,
+            no_tail: TagTail::default(),
             owners: owners.into(),
             admitted,
             now,
@@ -236,6 +239,10 @@ impl<'a> DryRun<'a> {
 impl Evictor for DryRun<'_> {
     fn database(&self) -> &Connection {
         self.database
+    }
+
+    fn tag_tail(&self) -> &TagTail {
+        &self.no_tail
     }
 
     fn owners(&self) -> Arc<BTreeSet<PublicKey>> {

@@ -58,6 +58,7 @@ use super::{
     discarded,
     memory::MemoryIndex,
     open,
+    tag_index::TagTail,
     totals::{self, WHOLE_STORE},
     write::{
         disk_space,
@@ -330,6 +331,10 @@ fn set(gauge: &Gauge, value: u64) {
 impl Evictor for Maintenance {
     fn database(&self) -> &Connection {
         &self.database
+    }
+
+    fn tag_tail(&self) -> &TagTail {
+        &self.memory.tags
     }
 
     fn owners(&self) -> Arc<BTreeSet<PublicKey>> {

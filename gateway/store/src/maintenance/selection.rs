@@ -17,7 +17,10 @@ use super::{
     spared::SparedEvents,
     stored_class::{self, CLASSES},
 };
-use crate::totals::{self, Total};
+use crate::{
+    tag_index::{TagIndex, TagTail},
+    totals::{self, Total},
+};
 
 /// The cutoffs of the lower classes stay this far behind the present. Otherwise a flood that is dated
 /// ahead would keep out new events, which take some time to arrive.
@@ -33,6 +36,8 @@ pub(crate) const SIZE: &str = "SELECT octet_length(json) FROM events WHERE row =
 /// The stored events, and a way to remove them.
 pub(super) trait Evictor {
     fn database(&self) -> &Connection;
+
+    fn tag_tail(&self) -> &TagTail;
 
     fn owners(&self) -> Arc<BTreeSet<PublicKey>>;
 
@@ -202,7 +207,8 @@ pub(super) fn spared(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<Sp
     let database = evictor.database();
     let Some(topic) = rule.topic(database)? else { return Ok(SparedEvents::default()) };
     let is_evicted = |row| evictor.is_evicted(row);
-    SparedEvents::find(database, &evictor.owners(), &rule.entry, topic, is_evicted)
+    let tags = TagIndex::new(database, evictor.tag_tail());
+    SparedEvents::find(database, &tags, &evictor.owners(), &rule.entry, topic, is_evicted)
 }
 
 /// Number and size of the events that a rule covers.

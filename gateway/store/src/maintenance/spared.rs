@@ -8,6 +8,7 @@ use rusqlite::{Connection, params_from_iter};
 use super::retention_filter::RetentionCutoff;
 use crate::{
     memory, open,
+    tag_index::TagIndex,
     tag_keys::tag_key,
     totals::{Total, WHOLE_STORE},
 };
@@ -26,6 +27,7 @@ impl SparedEvents {
     /// `topic` is the id of the rule's topic. Events for which `is_evicted` holds are left out.
     pub fn find(
         connection: &Connection,
+        tags: &TagIndex<'_>,
         owners: &BTreeSet<PublicKey>,
         cutoff: &RetentionCutoff,
         topic: i64,
@@ -56,11 +58,9 @@ impl SparedEvents {
                 add("events INDEXED BY events_by_author WHERE author = ?2", &[author.into()])?;
             }
             if cutoff.spares_messages {
-                let values = [tag_key(b'p', &owner.to_string()), GIFT_WRAP.into()];
-                add(
-                    "tags CROSS JOIN events ON row = tags.event WHERE key = ?2 AND kind = ?3",
-                    &values,
-                )?;
+                for place in tags.events(tag_key(b'p', &owner.to_string())) {
+                    add("events WHERE row = ?2 AND kind = ?3", &[place?.row, GIFT_WRAP.into()])?;
+                }
             }
         }
         if cutoff.spares_messages {

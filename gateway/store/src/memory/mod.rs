@@ -25,6 +25,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
     damage::Damage, discarded, files::ChangedFiles, notify::StopFlag, open, search::Search,
+    tag_index::TagTail,
 };
 use bloom::{BloomFilter, Rebuild};
 use charge_alarm::ChargeAlarm;
@@ -51,6 +52,7 @@ pub(super) struct MemoryIndex {
     pub newest: Newest,
     pub authors: AuthorNumbers,
     pub events: EventCache,
+    pub tags: Arc<TagTail>,
     pub versions: Versions,
     pub changed_files: ChangedFiles,
     /// The search index; not set when search is disabled.

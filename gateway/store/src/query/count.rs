@@ -16,7 +16,10 @@ use super::{
     lookup::topic_number,
     matches::{Matches, Wanted},
 };
-use crate::memory::{MemoryIndex, event_cache::EventRow};
+use crate::{
+    memory::{MemoryIndex, event_cache::EventRow},
+    tag_index::TagIndex,
+};
 
 pub(super) const KEY_OF: &str = "SELECT pubkey FROM authors WHERE author = ?1";
 /// After this time, the count so far is returned.
@@ -58,12 +61,14 @@ pub(super) fn run(
         },
     };
     let now = unix_now();
+    let tags = TagIndex::new(&snapshot, &memory.tags);
     let (mut count, mut counted, mut authors) = (0, HashSet::new(), HashSet::new());
     for filter in filters.iter().filter(|filter| !filter.matches_nothing()) {
         let conditions = Conditions::new(&snapshot, memory, filter, topic)?;
         let wanted = Wanted { events: usize::MAX, text: false, in_order: false, now, scan_budget };
         let mut each = || -> Result<(), QueryEnd> {
-            let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
+            let mut matches =
+                Matches::new(&snapshot, memory, &tags, &conditions, viewer, wanted, stop)?;
             while let Some((row, EventRow { author, .. })) = matches.next(stop)? {
                 match &mut hll {
                     Some(hll) if authors.insert(author) => {

@@ -13,7 +13,7 @@ use super::{
     lookup::topic_number,
     matches::{Matches, Wanted},
 };
-use crate::memory::MemoryIndex;
+use crate::{memory::MemoryIndex, tag_index::TagIndex};
 
 /// Queries that take longer are refused.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -57,6 +57,7 @@ pub(super) fn run(
     if filter.matches_nothing() || limit == 0 {
         return Ok(IdSet::All(found));
     }
+    let tags = TagIndex::new(&snapshot, &memory.tags);
     let conditions = Conditions::new(&snapshot, memory, filter, topic)?;
     let wanted = Wanted {
         events: limit.min(max),
@@ -67,7 +68,8 @@ pub(super) fn run(
         scan_budget,
     };
     let mut collect = || -> Result<bool, QueryEnd> {
-        let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
+        let mut matches =
+            Matches::new(&snapshot, memory, &tags, &conditions, viewer, wanted, stop)?;
         while found.len() < limit {
             match matches.next(stop)? {
                 None => break,

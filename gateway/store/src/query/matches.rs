@@ -6,12 +6,15 @@ use rusqlite::{CachedStatement, Connection};
 use super::{
     conditions::Conditions,
     limits::{QueryEnd, QueryLimits, ScanBudget},
-    merge::RowPosition,
     plan::{Plan, Planner, Source},
     row_filter::RowFilter,
     time_scan::TimeScanStep,
 };
-use crate::memory::{MemoryIndex, event_cache::EventRow};
+use crate::{
+    event_rows::RowPosition,
+    memory::{MemoryIndex, event_cache::EventRow},
+    tag_index::TagIndex,
+};
 
 pub(super) const ID_OF: &str = "SELECT id FROM events WHERE row = ?1";
 
@@ -45,6 +48,7 @@ impl<'q> Matches<'q> {
     pub fn new(
         connection: &'q Connection,
         memory: &'q MemoryIndex,
+        tags: &'q TagIndex<'q>,
         conditions: &'q Conditions<'q>,
         viewer: &'q Viewer,
         wanted: Wanted,
@@ -52,12 +56,12 @@ impl<'q> Matches<'q> {
     ) -> Result<Self, QueryEnd> {
         let Wanted { events, text, in_order, now, scan_budget } = wanted;
         let planner =
-            Planner { connection, memory, conditions, wanted: events, in_order, scan_budget };
+            Planner { connection, memory, tags, conditions, wanted: events, in_order, scan_budget };
         let ids = if in_order { Some(connection.prepare_cached(ID_OF)?) } else { None };
         let mut matches = Self {
             planner,
             plan: None,
-            check: RowFilter::new(connection, &memory.events, conditions, viewer, now, text)?,
+            check: RowFilter::new(connection, &memory.events, tags, conditions, viewer, now, text)?,
             ids,
             second: Vec::new(),
             created_at: 0,

@@ -9,20 +9,13 @@ use std::collections::{BinaryHeap, VecDeque};
 use rusqlite::{CachedStatement, Connection};
 
 use super::limits::{QueryEnd, QueryLimits};
+use crate::{event_rows::RowPosition, tag_index::TagIndex};
 
-/// The position of an event. Newer events compare greater.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RowPosition {
-    pub created_at: i64,
-    pub row: i64,
-}
-
-/// The index that contains all ranges of a merge.
+/// An index that SQLite has whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Index {
     AuthorKind,
     Kind,
-    Tag,
     Topic,
 }
 
@@ -49,17 +42,50 @@ impl Index {
                  WHERE kind = ?4 AND (created_at, row) < (?1, ?2) \
                  AND created_at >= ?3 ORDER BY created_at DESC, row DESC"
             }
-            Self::Tag => {
-                "SELECT created_at, event FROM tags \
-                 WHERE key = ?4 AND (created_at, event) < (?1, ?2) \
-                 AND created_at >= ?3 ORDER BY created_at DESC, event DESC"
-            }
             Self::Topic => {
                 "SELECT created_at, event FROM memberships \
                  WHERE topic = ?4 AND (created_at, event) < (?1, ?2) \
                  AND created_at >= ?3 ORDER BY created_at DESC, event DESC"
             }
         }
+    }
+}
+
+/// Reads the index that contains all ranges of a merge.
+pub(super) enum RangeReader<'c> {
+    Table(CachedStatement<'c>),
+    Tags(&'c TagIndex<'c>),
+}
+
+impl<'c> RangeReader<'c> {
+    pub fn of(connection: &'c Connection, index: Index) -> rusqlite::Result<Self> {
+        connection.prepare_cached(index.sql()).map(Self::Table)
+    }
+
+    /// Fills the empty page of a range, newest first.
+    fn read(
+        &mut self,
+        range: &mut Open,
+        since: i64,
+        stop: &impl QueryLimits,
+    ) -> Result<(), QueryEnd> {
+        match self {
+            Self::Table(statement) => {
+                let RowPosition { created_at, row } = range.before;
+                let mut rows = statement.query([created_at, row, since, range.key])?;
+                while range.page.len() < range.page_size
+                    && let Some(row) = rows.next()?
+                {
+                    range.page.push(RowPosition { created_at: row.get(0)?, row: row.get(1)? });
+                    stop.check_time()?;
+                }
+            }
+            Self::Tags(tags) => {
+                range.page = tags.page(range.key, range.before, since, range.page_size)?;
+                range.page.iter().try_for_each(|_| stop.check_time())?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -95,7 +121,7 @@ enum Range {
 /// The ranges of one filter, merged newest first.
 pub(super) struct Merge<'c> {
     /// `None` if nothing is left to read.
-    statement: Option<CachedStatement<'c>>,
+    reader: Option<RangeReader<'c>>,
     open: Vec<Open>,
     heads: BinaryHeap<Head>,
     since: i64,
@@ -109,12 +135,11 @@ impl<'c> Merge<'c> {
     /// Merges ranges of an index, each given with an upper bound for its newest `created_at`. `wanted` is how
     /// many events the caller will probably read.
     pub fn new(
-        connection: &'c Connection,
-        index: Index,
+        reader: RangeReader<'c>,
         ranges: impl IntoIterator<Item = (Key, i64)>,
         (since, until): (i64, i64),
         wanted: usize,
-    ) -> rusqlite::Result<Self> {
+    ) -> Self {
         let heads: Vec<Head> = ranges
             .into_iter()
             .filter(|(_, newest)| *newest >= since)
@@ -125,22 +150,22 @@ impl<'c> Merge<'c> {
             .collect();
         // Start with a few rows per range, and read more of those that are needed.
         let first_page = (wanted / heads.len().max(1)).min(508) + 4;
-        Ok(Self {
-            statement: Some(connection.prepare_cached(index.sql())?),
+        Self {
+            reader: Some(reader),
             open: Vec::new(),
             heads: heads.into(),
             since,
             until,
             first_page,
             sampled: VecDeque::new(),
-        })
+        }
     }
 
     /// Yields positions that were looked up before, given newest last.
     pub fn of_places(mut places: Vec<RowPosition>, (since, until): (i64, i64)) -> Self {
         places.retain(|place| place.created_at >= since && place.created_at <= until);
         Self {
-            statement: None,
+            reader: None,
             open: Vec::new(),
             heads: BinaryHeap::new(),
             since,
@@ -153,7 +178,10 @@ impl<'c> Merge<'c> {
     /// The number of ranges, and the statement that reads them.
     #[cfg(test)]
     pub fn describe(&self) -> (usize, Option<String>) {
-        let sql = self.statement.as_ref().and_then(|statement| statement.expanded_sql());
+        let sql = self.reader.as_ref().and_then(|reader| match reader {
+            RangeReader::Table(statement) => statement.expanded_sql(),
+            RangeReader::Tags(_) => Some(crate::tag_index::RANGE.to_owned()),
+        });
         (self.heads.len(), sql)
     }
 
@@ -251,18 +279,10 @@ impl<'c> Merge<'c> {
         let Some(range) = self.open.get_mut(n) else { return Ok(()) };
         if range.page.is_empty()
             && !range.exhausted
-            && let Some(statement) = &mut self.statement
+            && let Some(reader) = &mut self.reader
         {
-            let RowPosition { created_at, row } = range.before;
-            let mut rows = statement.query([created_at, row, self.since, range.key])?;
-            while range.page.len() < range.page_size {
-                let Some(row) = rows.next()? else {
-                    range.exhausted = true;
-                    break;
-                };
-                range.page.push(RowPosition { created_at: row.get(0)?, row: row.get(1)? });
-                stop.check_time()?;
-            }
+            reader.read(range, self.since, stop)?;
+            range.exhausted = range.page.len() < range.page_size;
             if let Some(oldest) = range.page.last() {
                 range.before = *oldest;
             }

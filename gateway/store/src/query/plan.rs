@@ -11,13 +11,14 @@ use super::{
     conditions::Conditions,
     limits::{QueryEnd, QueryLimits, ScanBudget},
     lookup::places_of,
-    merge::{Index, Key, Merge, Reach, author_kind},
+    merge::{Index, Key, Merge, RangeReader, Reach, author_kind},
     second_index::SecondIndexScan,
     time_scan::TimeScan,
 };
 use crate::{
     memory::{MemoryIndex, newest::Bound},
     search::Candidates,
+    tag_index::TagIndex,
 };
 
 /// The condition whose index yields the candidates.
@@ -61,6 +62,7 @@ const TIME_SCAN_FACTOR: usize = 8;
 pub(super) struct Planner<'q> {
     pub connection: &'q Connection,
     pub memory: &'q MemoryIndex,
+    pub tags: &'q TagIndex<'q>,
     pub conditions: &'q Conditions<'q>,
     /// How many events the caller will probably read.
     pub wanted: usize,
@@ -187,20 +189,24 @@ impl<'q> Planner<'q> {
     }
 
     fn merge_of(&self, ranges: Ranges, window: (i64, i64)) -> rusqlite::Result<Merge<'q>> {
-        Merge::new(self.connection, ranges.index, ranges.list, window, self.wanted)
+        let reader = RangeReader::of(self.connection, ranges.index)?;
+        Ok(Merge::new(reader, ranges.list, window, self.wanted))
     }
 
     /// The ranges of a tag condition or of the topic.
     fn ranges_of(&self, driver: DrivingIndex, window: (i64, i64)) -> rusqlite::Result<Merge<'q>> {
-        let (index, keys) = match driver {
+        let (reader, keys) = match driver {
             DrivingIndex::Tag(n) => {
                 let keys = self.conditions.tags.get(n).map(|tag| tag.keys.clone());
-                (Index::Tag, keys.unwrap_or_default())
+                (RangeReader::Tags(self.tags), keys.unwrap_or_default())
             }
-            _ => (Index::Topic, self.conditions.topic.into_iter().collect()),
+            _ => {
+                let reader = RangeReader::of(self.connection, Index::Topic)?;
+                (reader, self.conditions.topic.into_iter().collect())
+            }
         };
         let list = keys.into_iter().map(|key| (key, i64::MAX));
-        Merge::new(self.connection, index, list, window, self.wanted)
+        Ok(Merge::new(reader, list, window, self.wanted))
     }
 
     /// The ranges of the filter's authors and kinds, if it has any.

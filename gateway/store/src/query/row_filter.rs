@@ -7,12 +7,14 @@ use nostr_gateway_protocol::{EventId, Filter, VerifiedEvent, kinds, room};
 use rusqlite::{CachedStatement, Connection, Row, types::Type};
 
 use super::{
-    conditions::Conditions, lookup::topic_number, merge::RowPosition, plan::DrivingIndex,
-    second_index::SecondIndexScan,
+    conditions::Conditions, lookup::topic_number, plan::DrivingIndex, second_index::SecondIndexScan,
 };
 use crate::{
-    audience, deletion_targets, hidden,
+    audience, deletion_targets,
+    event_rows::RowPosition,
+    hidden,
     memory::event_cache::{EventCache, EventRow},
+    tag_index::TagIndex,
     topic_members, versions,
 };
 
@@ -23,8 +25,6 @@ pub(super) const WITHOUT_TEXT: &str =
 pub(super) const WITH_TEXT: &str =
     "SELECT author, kind, created_at, expires_at, audience, id, json FROM events WHERE row = ?1";
 pub(super) const WRITER: &str = "SELECT writer FROM events WHERE row = ?1";
-pub(super) const TAGGED: &str =
-    "SELECT 1 FROM tags WHERE key = ?1 AND created_at = ?2 AND event = ?3";
 
 /// Limit on tag values that are looked up one by one. With more, reading the event is cheaper.
 const MAX_PROBES: usize = 4;
@@ -43,7 +43,7 @@ pub(super) struct RowFilter<'q> {
     is_stored: bool,
     /// Tag conditions that are looked up in the index before the event is read.
     probes: Vec<usize>,
-    tagged: CachedStatement<'q>,
+    tags: &'q TagIndex<'q>,
     /// Whether membership in the topic must be checked.
     ask_topic: bool,
     /// Whether the id must be checked.
@@ -62,6 +62,7 @@ impl<'q> RowFilter<'q> {
     pub fn new(
         connection: &'q Connection,
         cache: &'q EventCache,
+        tags: &'q TagIndex<'q>,
         conditions: &'q Conditions<'q>,
         viewer: &'q Viewer,
         now: u64,
@@ -79,7 +80,7 @@ impl<'q> RowFilter<'q> {
             cache,
             is_stored: false,
             probes: Vec::new(),
-            tagged: connection.prepare_cached(TAGGED)?,
+            tags,
             ask_topic: true,
             ask_id: false,
             member: connection.prepare_cached(topic_members::MEMBER)?,
@@ -130,7 +131,7 @@ impl<'q> RowFilter<'q> {
             let Some(tag) = self.conditions.tags.get(*n) else { continue };
             let mut is_tagged = false;
             for key in &tag.keys {
-                is_tagged = is_tagged || self.tagged.exists([*key, place.created_at, place.row])?;
+                is_tagged = is_tagged || self.tags.contains(*key, place)?;
             }
             if !is_tagged {
                 return Ok(None);
@@ -229,8 +230,15 @@ impl<'q> RowFilter<'q> {
                 since: 0,
                 until: i64::MAX,
             };
-            let mut check =
-                RowFilter::new(self.connection, self.cache, &any, self.viewer, now, false)?;
+            let mut check = RowFilter::new(
+                self.connection,
+                self.cache,
+                self.tags,
+                &any,
+                self.viewer,
+                now,
+                false,
+            )?;
             if check.take(RowPosition { created_at: 0, row })?.is_some() {
                 return Ok(true);
             }

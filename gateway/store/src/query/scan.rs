@@ -16,6 +16,7 @@ use super::{
 use crate::{
     memory::{MemoryIndex, event_cache::EventRow},
     open,
+    tag_index::TagIndex,
 };
 
 pub(super) const ANY_MESSAGE: &str =
@@ -88,6 +89,7 @@ pub(super) fn run(
         },
     };
     let now = unix_now();
+    let tags = TagIndex::new(&snapshot, &memory.tags);
     let mut completeness = Completeness::Finish;
     let (mut sent, mut further) = (HashSet::new(), Vec::new());
     for filter in filters {
@@ -102,7 +104,8 @@ pub(super) fn run(
         let conditions = Conditions::new(&snapshot, memory, filter, topic)?;
         let events = usize::try_from(left).unwrap_or(usize::MAX).min(10_000);
         let wanted = Wanted { events, text: true, in_order: true, now, scan_budget };
-        let mut matches = Matches::new(&snapshot, memory, &conditions, viewer, wanted, stop)?;
+        let mut matches =
+            Matches::new(&snapshot, memory, &tags, &conditions, viewer, wanted, stop)?;
         while left > 0 {
             let Some((row, EventRow { json: Some(json), .. })) = matches.next(stop)? else { break };
             left -= 1;

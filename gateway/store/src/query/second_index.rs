@@ -4,8 +4,9 @@
 
 use super::{
     limits::{QueryEnd, QueryLimits},
-    merge::{Merge, RowPosition},
+    merge::Merge,
 };
+use crate::event_rows::RowPosition;
 
 /// Index entries that can be read in the time of one lookup.
 const ENTRIES_PER_LOOKUP: i64 = 6;

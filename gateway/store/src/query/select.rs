@@ -13,7 +13,7 @@ use super::{
     lookup::topic_number,
     matches::{Matches, Wanted},
 };
-use crate::memory::MemoryIndex;
+use crate::{memory::MemoryIndex, tag_index::TagIndex};
 
 /// Index entries that cost as much as reading a row.
 const ENTRIES_OF_A_ROW: u64 = 16;
@@ -52,9 +52,11 @@ pub(crate) fn select(
     let limits = Charged { cost: RefCell::new(cost), entries: Cell::new(0) };
     let (now, scan_budget) = (unix_now(), ScanBudget::USUAL);
     let wanted = Wanted { events: max, text: false, in_order: false, now, scan_budget };
+    let tags = TagIndex::new(snapshot, &memory.tags);
     let collect = || -> Result<Vec<i64>, QueryEnd> {
         let conditions = Conditions::new(snapshot, memory, filter, number.flatten())?;
-        let mut matches = Matches::new(snapshot, memory, &conditions, viewer, wanted, &limits)?;
+        let mut matches =
+            Matches::new(snapshot, memory, &tags, &conditions, viewer, wanted, &limits)?;
         let mut rows = Vec::new();
         while rows.len() < max {
             let Some((row, _)) = matches.next(&limits)? else { break };

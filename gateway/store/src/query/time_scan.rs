@@ -8,8 +8,9 @@ use rusqlite::{CachedStatement, Connection};
 use super::{
     conditions::Conditions,
     limits::{QueryEnd, QueryLimits, ScanBudget},
-    merge::{RowPosition, next_page},
+    merge::next_page,
 };
+use crate::event_rows::RowPosition;
 
 pub(super) const WALK: &str = "SELECT created_at, row, kind, author FROM events INDEXED BY events_by_time \
      WHERE (created_at, kind, author, row) < (?1, ?2, ?3, ?4) AND created_at >= ?5 \

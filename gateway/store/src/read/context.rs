@@ -17,6 +17,7 @@ use rusqlite::Connection;
 use crate::{
     Store, audience, event_rows,
     memory::{MemoryIndex, bloom::prefix},
+    tag_index::TagIndex,
     tag_keys::tag_key,
     versions,
 };
@@ -40,21 +41,19 @@ pub(crate) fn named_rows(
 /// The rows of the newest answers to an event.
 pub(crate) fn answer_rows(
     connection: &Connection,
+    tags: &TagIndex<'_>,
     target: &Reference,
 ) -> rusqlite::Result<Vec<i64>> {
     let keys = match target {
         Reference::Id(id) => [b'e', b'E'].map(|letter| tag_key(letter, &id.to_string())),
         Reference::Address(at) => [b'a', b'A'].map(|letter| tag_key(letter, &at.to_string())),
     };
-    let mut select = connection.prepare_cached(
-        "SELECT row, kind FROM tags CROSS JOIN events ON events.row = tags.event \
-         WHERE key = ?1 ORDER BY tags.created_at DESC",
-    )?;
+    let mut kind_of = connection.prepare_cached("SELECT kind FROM events WHERE row = ?1")?;
     let mut rows = BTreeSet::new();
     for key in keys {
-        let tagged = select.query_map([key], |row| <(i64, u16)>::try_from(row))?;
-        for found in tagged.take(MAX_ANSWERS * ANSWER_KINDS.len()) {
-            let (row, kind) = found?;
+        for place in tags.events(key).take(MAX_ANSWERS * ANSWER_KINDS.len()) {
+            let row = place?.row;
+            let kind: u16 = kind_of.query_row([row], |found| found.get(0))?;
             if ANSWER_KINDS.contains(&kind) {
                 rows.insert(row);
             }
@@ -63,12 +62,15 @@ pub(crate) fn answer_rows(
     Ok(rows.into_iter().rev().collect())
 }
 
+type RowsOf =
+    fn(&Connection, &MemoryIndex, &TagIndex<'_>, &Reference) -> rusqlite::Result<Vec<i64>>;
+
 impl Store {
     /// Describes the rows of each reference, on one snapshot.
     pub(crate) fn find_context(
         &self,
         references: BTreeSet<Reference>,
-        rows_of: fn(&Connection, &MemoryIndex, &Reference) -> rusqlite::Result<Vec<i64>>,
+        rows_of: RowsOf,
     ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
         let memory = self.memory.clone();
         let mut found = ByReference::default();
@@ -77,8 +79,9 @@ impl Store {
         }
         self.query_on(&self.readers.quick, None, move |connection, is_cancelled| {
             let snapshot = connection.unchecked_transaction()?;
+            let tags = TagIndex::new(&snapshot, &memory.tags);
             for reference in references.iter().take_while(|_| !is_cancelled()) {
-                for row in rows_of(&snapshot, &memory, reference)? {
+                for row in rows_of(&snapshot, &memory, &tags, reference)? {
                     found.0.entry(reference.clone()).or_default().push(describe(&snapshot, row)?);
                 }
             }

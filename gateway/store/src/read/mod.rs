@@ -15,4 +15,5 @@ pub(super) mod reader_pool;
 pub(super) mod related;
 mod restricted;
 pub(super) mod successor;
+mod tagged;
 mod updates;

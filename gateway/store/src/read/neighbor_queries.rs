@@ -15,7 +15,7 @@ use super::{
     private_names::{self, PrivateNames, Verdicts},
     updates,
 };
-use crate::{Store, audience, discarded, event_rows, query, versions};
+use crate::{Store, audience, discarded, event_rows, query, tag_index::TagIndex, versions};
 
 /// Log entries, and rows of the authors' history, that are read for one page.
 const MAX_LOG_ENTRIES: u64 = 10_000;
@@ -110,11 +110,13 @@ impl QueryStore for NeighborQueries {
     ) -> Queried<'_, Askable> {
         let (names, head, readers) = (self.names.clone(), self.head(), &self.store.readers);
         let pool = if is_trusted && names.lags(head) { &readers.long } else { &readers.quick };
+        let tail = self.store.memory.tags.clone();
         self.store.query_on(pool, None, move |connection, is_gone| {
             let (mut askable, mut verdicts) = (Askable::default(), Verdicts::new());
             if is_trusted && !names.catch_up(connection, head, is_gone)? {
                 return Ok(askable);
             }
+            let tags = TagIndex::new(connection, &tail);
             for reference in wanted {
                 if is_gone() || askable.references.len() == max {
                     break;
@@ -123,10 +125,15 @@ impl QueryStore for NeighborQueries {
                 let is_askable = match row_of(connection, &reference)? {
                     Some(_) if is_trusted => false,
                     None if is_trusted => {
-                        !names.is_secret(connection, &reference, &mut verdicts)?
+                        !names.is_secret(connection, &tags, &reference, &mut verdicts)?
                     }
                     Some(row) if audience::of_row(connection, row)?.is_disclosable() => false,
-                    _ => private_names::is_named_in_public(connection, &reference, &mut verdicts)?,
+                    _ => private_names::is_named_in_public(
+                        connection,
+                        &tags,
+                        &reference,
+                        &mut verdicts,
+                    )?,
                 };
                 if is_askable {
                     askable.references.push(reference);
@@ -150,10 +157,12 @@ impl QueryStore for NeighborQueries {
     }
 
     fn sources(&self, subjects: Vec<Subject>, topics: Vec<TopicName>) -> Queried<'_, Vec<Listed>> {
+        let tail = self.store.memory.tags.clone();
         self.store.query_on(&self.store.readers.comparisons, None, move |connection, _| {
             let (snapshot, mut found) = (connection.unchecked_transaction()?, Vec::new());
+            let tags = TagIndex::new(&snapshot, &tail);
             for subject in &subjects {
-                let source = updates::source_of(&snapshot, subject, &topics)?;
+                let source = updates::source_of(&snapshot, &tags, subject, &topics)?;
                 found.extend(source.filter(|source| !found.contains(source)));
             }
             Ok(found)

@@ -5,10 +5,11 @@ use std::collections::{HashMap, HashSet};
 use nostr_gateway_pipeline::{Audience, LocalReason, Seq};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, nip19::Address, references::Reference};
 use parking_lot::Mutex;
-use rusqlite::{Connection, Params};
+use rusqlite::{Connection, OptionalExtension, Params, Row};
 
 use crate::{
-    audience, discarded, memory::bloom::prefix, removed_private, review_queue, tag_keys::tag_key,
+    audience, discarded, memory::bloom::prefix, removed_private, review_queue, tag_index::TagIndex,
+    tag_keys::tag_key,
 };
 
 /// Events that are read for one author or tag. If none of these is public, the name counts as private.
@@ -18,8 +19,7 @@ const MIN_WORD_BYTES: usize = 63;
 
 const BY_AUTHOR: &str = "SELECT audience, kind FROM events INDEXED BY events_by_author \
      WHERE author = (SELECT author FROM authors WHERE pubkey = ?1)";
-const BY_TAG: &str =
-    "SELECT audience, kind FROM tags CROSS JOIN events ON events.row = tags.event WHERE key = ?1";
+const AUDIENCE: &str = "SELECT audience, kind FROM events WHERE row = ?1";
 /// Log entries that one statement reads, so that no snapshot is held for long.
 const CHUNK: Seq = 10_000;
 
@@ -112,6 +112,7 @@ impl PrivateNames {
     pub(super) fn is_secret(
         &self,
         connection: &Connection,
+        tags: &TagIndex<'_>,
         reference: &Reference,
         verdicts: &mut Verdicts,
     ) -> rusqlite::Result<bool> {
@@ -131,11 +132,11 @@ impl PrivateNames {
         }
         match reference {
             Reference::Id(id) => {
-                self.is_only_private(connection, &id.0, &id.to_string(), "eEq", Seen::Nowhere)
+                self.is_only_private(connection, tags, &id.0, &id.to_string(), "eEq", Seen::Nowhere)
             }
             Reference::Address(Address { author, .. }) => cached(verdicts, author, || {
-                let seen = seen_in(connection, BY_AUTHOR, [author.0])?;
-                self.is_only_private(connection, &author.0, &author.to_string(), "pP", seen)
+                let seen = of_author(connection, author, seen_in)?;
+                self.is_only_private(connection, tags, &author.0, &author.to_string(), "pP", seen)
             }),
         }
     }
@@ -143,6 +144,7 @@ impl PrivateNames {
     fn is_only_private(
         &self,
         connection: &Connection,
+        tags: &TagIndex<'_>,
         name: &[u8; 32],
         text: &str,
         letters: &str,
@@ -153,7 +155,7 @@ impl PrivateNames {
         }
         for letter in letters.bytes() {
             if seen != Seen::Publicly {
-                seen = seen.max(seen_in(connection, BY_TAG, [tag_key(letter, text)])?);
+                seen = seen.max(seen_in(&mut tagged(connection, tags, tag_key(letter, text)))?);
             }
         }
         Ok(seen == Seen::Privately)
@@ -177,12 +179,13 @@ fn cached(
 /// named in full, because the tag may be that of a private event.
 pub(super) fn is_named_in_public(
     connection: &Connection,
+    tags: &TagIndex<'_>,
     reference: &Reference,
     verdicts: &mut Verdicts,
 ) -> rusqlite::Result<bool> {
     let is_tagged = |letters: &str, text: &str| -> rusqlite::Result<bool> {
         for letter in letters.bytes() {
-            if any_disclosable(connection, BY_TAG, [tag_key(letter, text)])? {
+            if any_disclosable(&mut tagged(connection, tags, tag_key(letter, text)))? {
                 return Ok(true);
             }
         }
@@ -191,7 +194,7 @@ pub(super) fn is_named_in_public(
     match reference {
         Reference::Id(id) => is_tagged("eEq", &id.to_string()),
         Reference::Address(at) if at.identifier.is_empty() => cached(verdicts, &at.author, || {
-            Ok(any_disclosable(connection, BY_AUTHOR, [at.author.0])?
+            Ok(of_author(connection, &at.author, any_disclosable)?
                 || is_tagged("pP", &at.author.to_string())?)
         }),
         Reference::Address(at) => {
@@ -200,17 +203,39 @@ pub(super) fn is_named_in_public(
     }
 }
 
-fn any_disclosable(
+/// The audience and the kind of each of some events.
+type Audiences<'a> = &'a mut dyn Iterator<Item = rusqlite::Result<(Audience, u16)>>;
+
+fn audience_and_kind(row: &Row<'_>) -> rusqlite::Result<(Audience, u16)> {
+    let kind = row.get(1)?;
+    Ok((audience::decode(row.get(0)?, kind), kind))
+}
+
+/// Applies `sum_up` to the events of an author.
+fn of_author<T>(
     connection: &Connection,
-    sql: &str,
-    values: impl Params,
-) -> rusqlite::Result<bool> {
-    let mut statement = connection.prepare_cached(sql)?;
-    let mut rows = statement.query(values)?;
-    for _ in 0..MAX_ROWS {
-        let Some(row) = rows.next()? else { break };
-        let kind: u16 = row.get(1)?;
-        let audience = audience::decode(row.get(0)?, kind);
+    author: &PublicKey,
+    sum_up: fn(Audiences<'_>) -> rusqlite::Result<T>,
+) -> rusqlite::Result<T> {
+    let mut statement = connection.prepare_cached(BY_AUTHOR)?;
+    sum_up(&mut statement.query_map([author.0], audience_and_kind)?)
+}
+
+/// The events that have a tag with this key.
+fn tagged(
+    connection: &Connection,
+    tags: &TagIndex<'_>,
+    key: i64,
+) -> impl Iterator<Item = rusqlite::Result<(Audience, u16)>> {
+    let read = |row: i64| {
+        connection.prepare_cached(AUDIENCE)?.query_row([row], audience_and_kind).optional()
+    };
+    tags.events(key).filter_map(move |place| place.and_then(|place| read(place.row)).transpose())
+}
+
+fn any_disclosable(events: Audiences<'_>) -> rusqlite::Result<bool> {
+    for event in events.take(MAX_ROWS) {
+        let (audience, kind) = event?;
         if audience.is_disclosable() && !audience.is_hidden_from_pages(kind) {
             return Ok(true);
         }
@@ -232,16 +257,14 @@ pub(super) fn has_public_event(
     connection: &Connection,
     author: &PublicKey,
 ) -> rusqlite::Result<bool> {
-    Ok(seen_in(connection, BY_AUTHOR, [author.0])? == Seen::Publicly)
+    Ok(of_author(connection, author, seen_in)? == Seen::Publicly)
 }
 
-/// Sums up the audiences of the events that a query yields.
-fn seen_in(connection: &Connection, sql: &str, values: impl Params) -> rusqlite::Result<Seen> {
-    let mut statement = connection.prepare_cached(sql)?;
-    let (mut rows, mut seen) = (statement.query(values)?, Seen::Nowhere);
+fn seen_in(events: Audiences<'_>) -> rusqlite::Result<Seen> {
+    let mut seen = Seen::Nowhere;
     for _ in 0..MAX_ROWS {
-        let Some(row) = rows.next()? else { return Ok(seen) };
-        match audience::decode(row.get(0)?, row.get(1)?) {
+        let Some((audience, _)) = events.next().transpose()? else { return Ok(seen) };
+        match audience {
             Audience::Public => return Ok(Seen::Publicly),
             audience if hides_names(audience) => seen = Seen::Privately,
             _ => {}

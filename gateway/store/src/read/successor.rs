@@ -7,25 +7,28 @@ use nostr_gateway_pipeline::{Audience, LocalReason};
 use nostr_gateway_protocol::{Event, TopicName, kinds};
 use rusqlite::Connection;
 
+use super::tagged;
 use crate::{
     audience, discarded, event_rows,
+    tag_index::TagIndex,
     tag_keys::tag_key,
     versions,
     write::tombstones::{self, Deleted},
 };
 
 /// The limit on examined requests, separately for an id, for an address, and for an author.
-const MAX_REQUESTS: i64 = 8;
+const MAX_REQUESTS: u8 = 8;
 
 /// See [`nostr_gateway_pipeline::EventWriter::successor`].
 pub(crate) fn find(
     connection: &Connection,
+    tags: &TagIndex<'_>,
     obsolete: &Event,
     topic: &TopicName,
     is_private: bool,
 ) -> rusqlite::Result<Option<Event>> {
     let mut successor = None;
-    for row in candidates(connection, obsolete)? {
+    for row in candidates(connection, tags, obsolete)? {
         let event = event_rows::read_event(connection, row)?;
         let applies = match event.kind {
             kinds::DELETION => {
@@ -63,21 +66,24 @@ pub(crate) fn find(
 }
 
 /// The rows of the newer versions, and of the author's requests that may apply.
-fn candidates(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<i64>> {
+fn candidates(
+    connection: &Connection,
+    tags: &TagIndex<'_>,
+    event: &Event,
+) -> rusqlite::Result<Vec<i64>> {
     let newer = versions::of(connection, event)?.into_iter().filter(|version| version.is_newer);
     let mut rows: Vec<i64> = newer.map(|version| version.row).collect();
-    let mut deletions = connection.prepare_cached(
-        "SELECT row FROM tags CROSS JOIN events ON events.row = tags.event WHERE key = ?1 AND kind = ?2 \
-         AND author = (SELECT author FROM authors WHERE pubkey = ?3) ORDER BY tags.created_at DESC LIMIT ?4",
-    )?;
     let address = event
         .identifier()
         .map(|name| tag_key(b'a', &format!("{}:{}:{name}", event.kind, event.pubkey)));
     for key in address.into_iter().chain([tag_key(b'e', &event.id.to_string())]) {
-        let values = (key, kinds::DELETION, event.pubkey.0, MAX_REQUESTS);
-        for row in deletions.query_map(values, |row| row.get(0))? {
-            rows.push(row?);
-        }
+        rows.extend(tagged::deletion_requests(
+            connection,
+            tags,
+            key,
+            &event.pubkey,
+            MAX_REQUESTS.into(),
+        )?);
     }
     let mut to_vanish = connection.prepare_cached(
         "SELECT row FROM events INDEXED BY events_by_author WHERE created_at >= ?1 AND kind = ?2 \

@@ -13,8 +13,8 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Params};
 
-use super::disclosure::listed;
-use crate::{audience, event_rows, tag_keys::tag_key};
+use super::{disclosure::listed, tagged};
+use crate::{audience, event_rows, tag_index::TagIndex, tag_keys::tag_key};
 
 /// The event kinds of requests to delete or to vanish, and of events that have versions.
 const KINDS: [RangeInclusive<i64>; 6] =
@@ -213,15 +213,19 @@ pub(super) fn copies_after(
 /// The newest public event in these topics that has an update for a subject.
 pub(super) fn source_of(
     connection: &Connection,
+    tags: &TagIndex<'_>,
     subject: &Subject,
     topics: &[TopicName],
 ) -> rusqlite::Result<Option<Listed>> {
     let mut candidates = Vec::new();
     for (author, key) in authors(connection, subject.author)? {
-        let requests = |letter, value: String| {
-            let from = "tags CROSS JOIN events ON row = event \
-                 WHERE key = ?1 AND author = ?2 AND kind = 5 ORDER BY tags.created_at DESC";
-            select(connection, from, [tag_key(letter, &value), author], MAX_CANDIDATES)
+        let requests = |letter, value: String| -> rusqlite::Result<Vec<Found>> {
+            let tag = tag_key(letter, &value);
+            let mut found = Vec::new();
+            for row in tagged::deletion_requests(connection, tags, tag, &key, MAX_CANDIDATES)? {
+                found.extend(select(connection, "events WHERE row = ?1", [row], 1)?);
+            }
+            Ok(found)
         };
         match &subject.events {
             // The index has no more of an id than its prefix.

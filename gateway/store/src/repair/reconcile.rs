@@ -5,8 +5,9 @@ use nostr_gateway_protocol::kinds;
 use rusqlite::Connection;
 
 use crate::{
-    connections, event_rows,
+    event_rows,
     memory::{bloom::BloomFilter, topic_versions::ChangeTracker},
+    tag_index,
     totals::{self, WHOLE_STORE},
     write::{
         deletion_requests, remove,
@@ -33,7 +34,7 @@ pub(super) fn run(database: &mut Connection, was_migrated: bool) -> rusqlite::Re
     }
     transaction.execute_batch(include_str!("reconcile.sql"))?;
     transaction.commit()?;
-    connections::fill_tags(database)?;
+    tag_index::fill_if_missing(database)?;
     deletion_requests::apply_stored_requests(database)?;
     remove_deleted(database)?;
     let doubtful = "SELECT count(*) FROM repair_doubtful JOIN events USING (row)";

@@ -18,7 +18,6 @@ use super::{
     name_ids::NameIds,
     queue::WriteCommand,
     remove,
-    tag_batch::TagBatch,
     tombstones::{self, Tombstone},
     wal_batch::WalBatcher,
 };
@@ -30,6 +29,7 @@ use crate::{
     open,
     owners::{deferred_sharing, list_versions, unfetched},
     tables::unconfirmed_events,
+    tag_index::{TagIndex, TagWriter},
     totals::WHOLE_STORE,
     versions::{self, Version},
 };
@@ -50,7 +50,7 @@ pub(super) struct Writer<'m> {
     pub head: Seq,
     /// Changes of the current transaction.
     pub changed: ChangeTracker,
-    pub new_tags: TagBatch,
+    pub tags: TagWriter,
     pub frames: WalBatcher,
 }
 
@@ -77,9 +77,6 @@ impl Writer<'_> {
         let mut commit = Commit::default();
         let mut at = 0;
         while let Some(command) = group.get(at) {
-            if !matches!(command, WriteCommand::Write(_)) {
-                self.new_tags.write(&transaction)?;
-            }
             commit.outcomes.push(match command {
                 WriteCommand::Write(write) => {
                     let confined = deletion_requests::confine(&transaction, write)?;
@@ -137,7 +134,6 @@ impl Writer<'_> {
                 group.extend(more(group));
             }
         }
-        self.new_tags.write(&transaction)?;
         self.changed.totals.write(&transaction)?;
         if self.head != before {
             open::set_head(&transaction, self.head)?;
@@ -145,9 +141,11 @@ impl Writer<'_> {
         }
         let (news, released) = self.changed.take(&transaction)?;
         commit.removed = self.changed.take_removed();
+        self.tags.write(&transaction, self.head, &commit.removed)?;
         // Before the commit, so that no lookup finds a removed event afterwards.
         self.recent_log.forget(&commit.removed);
         self.frames.commit(transaction)?;
+        self.tags.committed();
         if self.changed.authors_removed.take() {
             self.memory.authors.clear();
         }
@@ -179,7 +177,7 @@ impl Writer<'_> {
         self.memory.authors.clear();
         self.head = head;
         self.changed.forget();
-        self.new_tags.forget();
+        self.tags.roll_back(head);
     }
 
     fn apply(
@@ -257,14 +255,20 @@ impl Writer<'_> {
         // Applied before the request itself has a row.
         match event.kind {
             kinds::DELETION => {
-                self.new_tags.write(connection)?;
                 let gone = |id: &EventId| self.memory.ids.insert(prefix(&id.0));
                 deletion_requests::delete(connection, &self.changed, event, evicted_with, gone)?;
             }
             kinds::VANISH if write.vanish => {
-                self.new_tags.write(connection)?;
                 self.memory.vanished.insert(prefix(&event.pubkey.0));
-                deletion_requests::vanish(connection, &self.changed, author, event, evicted_with)?;
+                let tags = TagIndex::new(connection, &self.memory.tags);
+                deletion_requests::vanish(
+                    connection,
+                    &tags,
+                    &self.changed,
+                    author,
+                    event,
+                    evicted_with,
+                )?;
             }
             _ => {}
         }
@@ -316,9 +320,6 @@ impl Writer<'_> {
                 )?;
             }
             replaces_kept |= accounts::of_row(connection, older.row)?.is_none();
-            if self.new_tags.may_have(older.row) {
-                self.new_tags.write(connection)?;
-            }
             remove::remove_row(connection, &self.changed, older.row, DiscardReason::Replaced)?;
         }
         Ok(replaces_kept)
@@ -423,6 +424,7 @@ impl Writer<'_> {
                 cost,
             ])?;
         self.changed.totals.add(WHOLE_STORE, event.kind, event.json().len());
-        self.new_tags.add(connection, event, row)
+        self.tags.add(event, row, event.json().len());
+        Ok(())
     }
 }

@@ -13,8 +13,11 @@ use super::{
     tombstones::{self, Deleted},
 };
 use crate::{
-    Store, accounts, audience, deletion_targets, event_rows, memory::topic_versions::ChangeTracker,
-    owners::list_versions, versions,
+    Store, accounts, audience, deletion_targets, event_rows,
+    memory::topic_versions::ChangeTracker,
+    owners::list_versions,
+    tag_index::{TagIndex, TagTail},
+    versions,
 };
 
 /// Applies a deletion request, also to events that arrive later. Calls `gone` with each deleted id.
@@ -134,6 +137,7 @@ pub(crate) fn delete_late_version(
 /// Applies a request to vanish. The request itself stays, if it is stored.
 pub(crate) fn vanish(
     connection: &Connection,
+    tags: &TagIndex<'_>,
     changed: &ChangeTracker,
     author: u32,
     request: &Event,
@@ -150,7 +154,7 @@ pub(crate) fn vanish(
             "DELETE FROM review_queue WHERE pubkey = ?1 AND json ->> 'created_at' <= ?2",
         )?
         .execute((key.0, until.cast_signed()))?;
-    remove::remove_author_events(connection, changed, author, key, until, &[request.id])
+    remove::remove_author_events(connection, tags, changed, author, key, until, &[request.id])
 }
 
 /// Restricts a deletion request to the topics that it may enter, because one of its targets may have been
@@ -229,6 +233,7 @@ pub(crate) fn apply_stored_requests(connection: &mut Connection) -> rusqlite::Re
     let transaction = connection.transaction()?;
     // The store is not open yet, so topic versions need no update.
     let changed = ChangeTracker::default();
+    let no_tail = TagTail::default();
     let requests: Vec<(i64, u32)> = {
         let sql = "SELECT row, author FROM events WHERE kind IN (?1, ?2) ORDER BY row";
         let mut statement = transaction.prepare(sql)?;
@@ -251,7 +256,8 @@ pub(crate) fn apply_stored_requests(connection: &mut Connection) -> rusqlite::Re
                 }
             }
             _ if !is_carried_out && request.asks_all_relays_to_vanish() => {
-                vanish(&transaction, &changed, author, &request, None)?
+                let tags = TagIndex::new(&transaction, &no_tail);
+                vanish(&transaction, &tags, &changed, author, &request, None)?
             }
             _ => {}
         }

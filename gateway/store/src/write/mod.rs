@@ -11,7 +11,6 @@ pub(super) mod outage;
 pub(super) mod page_cache;
 pub(super) mod queue;
 pub(super) mod remove;
-pub(super) mod tag_batch;
 pub(super) mod tombstones;
 pub(super) mod wal_batch;
 pub(super) mod wal_sync;

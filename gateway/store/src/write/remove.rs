@@ -7,12 +7,13 @@ use rusqlite::{Connection, OptionalExtension, params};
 use super::tombstones;
 use crate::{
     accounts, discarded, event_rows,
-    event_rows::{parse, read_event},
+    event_rows::{RowPosition, parse, read_event},
     files, hidden,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
     removed_private, review_queue,
-    tag_keys::{tag_key, tag_keys},
+    tag_index::{self, TagIndex},
+    tag_keys::tag_key,
     totals::WHOLE_STORE,
     waiting,
 };
@@ -39,11 +40,7 @@ pub(crate) fn remove_row(
         tombstones::evict(connection, &event, row)?;
     }
     let created_at = event.created_at.cast_signed();
-    let mut statement = connection
-        .prepare_cached("DELETE FROM tags WHERE key = ?1 AND created_at = ?2 AND event = ?3")?;
-    for key in tag_keys(&event) {
-        statement.execute(params![key, created_at, row])?;
-    }
+    tag_index::remove(connection, &event, row)?;
     let is_stranger = why == DiscardReason::Evicted
         && accounts::of_row(connection, row)?
             .is_some_and(|account| account.pool == Pool::Strangers);
@@ -136,6 +133,7 @@ fn remove_selected(
 /// Keeps the events in `keep`, which is sorted.
 pub(crate) fn remove_author_events(
     connection: &Connection,
+    tags: &TagIndex<'_>,
     changed: &ChangeTracker,
     author: u32,
     key: &PublicKey,
@@ -144,13 +142,10 @@ pub(crate) fn remove_author_events(
 ) -> rusqlite::Result<()> {
     let until = until.cast_signed();
     of_author(connection, changed, author, until, keep, DiscardReason::Vanished)?;
-    let mut statement =
-        connection.prepare_cached("SELECT event FROM tags WHERE key = ?1 AND created_at <= ?2")?;
     let key_text = key.to_string();
-    let tagged: Vec<i64> = statement
-        .query_map(params![tag_key(b'p', &key_text), until], |found| found.get(0))?
-        .collect::<rusqlite::Result<_>>()?;
-    for found in tagged {
+    let tagged: Vec<RowPosition> =
+        tags.events(tag_key(b'p', &key_text)).collect::<rusqlite::Result<_>>()?;
+    for found in tagged.iter().filter(|place| place.created_at <= until).map(|place| place.row) {
         let kind: Option<u16> = connection
             .prepare_cached("SELECT kind FROM events WHERE row = ?1")?
             .query_row([found], |kind| kind.get(0))

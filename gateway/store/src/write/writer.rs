@@ -10,13 +10,13 @@ use super::{
     outage::{Cause, Failing, Outage},
     page_cache::PageCache,
     queue::{Answer, WriteCommand},
-    tag_batch::TagBatch,
     wal_batch::WalBatcher,
     wal_sync::{Unsettled, WalSync},
 };
 use crate::{
     config::Durability,
     memory::{MemoryIndex, recent_log::RecentLog, topic_versions::ChangeTracker},
+    tag_index::TagWriter,
 };
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use nostr_gateway_pipeline::{Audience, StoreError, WriteOutcome, metrics::Metrics};
@@ -39,6 +39,7 @@ pub(crate) fn run(
     mut connection: Connection,
     disk: &WalSync,
     mut space: DiskSpace,
+    tags: TagWriter,
     queue: &Receiver<WriteCommand>,
     shared: &Shared,
 ) {
@@ -49,7 +50,7 @@ pub(crate) fn run(
         origins: NameIds::origins(),
         head: *shared.recent_log.head().borrow(),
         changed: ChangeTracker::default(),
-        new_tags: TagBatch::default(),
+        tags,
         frames: if shared.batch_log_writes {
             WalBatcher::of(&connection).unwrap_or_else(|_| WalBatcher::off())
         } else {

@@ -25,7 +25,7 @@ use super::{
     limits::{QueryEnd, ScanBudget, TimeAndRowLimit},
     matches::{Matches, Wanted},
 };
-use crate::{memory::MemoryIndex, open};
+use crate::{memory::MemoryIndex, open, tag_index::TagIndex};
 use world::{Dice, Held, SHAPES, World, empty_store, topic, write};
 
 impl World {
@@ -289,11 +289,13 @@ fn a_cached_event_expires() {
     let (filter, viewer) = (Filter::default(), Viewer::default());
     let conditions = Conditions::new(&connection, &store.memory, &filter, None).unwrap();
     let stop = TimeAndRowLimit::new(|| false, None, u64::MAX);
+    let tags = TagIndex::new(&connection, &store.memory.tags);
     let found_at = |now: u64| {
         let scan_budget = ScanBudget::USUAL;
         let wanted = Wanted { events: 1, text: true, in_order: true, now, scan_budget };
         let mut matches =
-            Matches::new(&connection, &store.memory, &conditions, &viewer, wanted, &stop).unwrap();
+            Matches::new(&connection, &store.memory, &tags, &conditions, &viewer, wanted, &stop)
+                .unwrap();
         matches.next(&stop).unwrap().map(|(row, _)| row)
     };
     let row = found_at(EXPIRES_AT - 1).unwrap();
@@ -377,8 +379,9 @@ fn the_time_limit_applies_without_matching_rows() {
         };
         let read = || -> Result<(), QueryEnd> {
             let memory = MemoryIndex::default();
+            let tags = TagIndex::new(&connection, &store.memory.tags);
             let mut matches =
-                Matches::new(&connection, &memory, &conditions, &viewer, wanted, &stop)?;
+                Matches::new(&connection, &memory, &tags, &conditions, &viewer, wanted, &stop)?;
             while matches.next(&stop)?.is_some() {}
             Ok(())
         };

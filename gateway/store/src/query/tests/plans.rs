@@ -25,20 +25,22 @@ use crate::{
     read::plugin_lookup as asked,
     search,
     tables::plugin_kv,
+    tag_index::{self, TagIndex},
 };
 
 /// All statements of this folder.
 const STATEMENTS: &[(&str, &str)] = &[
     ("range of an author and kind", Index::AuthorKind.sql()),
     ("range of a kind", Index::Kind.sql()),
-    ("range of a tag value", Index::Tag.sql()),
+    ("range of a tag value", tag_index::RANGE),
     ("range of a topic", Index::Topic.sql()),
     ("walk over everything", time_scan::WALK),
     ("kinds of an author, one by one", plan::NEXT_KIND),
     ("place of an id", lookup::ID),
     ("number of a topic", lookup::TOPIC),
     ("whether an event is in a topic", crate::topic_members::MEMBER),
-    ("whether an event has a tag value", row_filter::TAGGED),
+    ("whether an event has a tag value", tag_index::CONTAINS),
+    ("the events of the tail of the tag index", tag_index::EVENTS),
     ("an event without its text", row_filter::WITHOUT_TEXT),
     ("an event", row_filter::WITH_TEXT),
     ("the client that wrote an event", row_filter::WRITER),
@@ -89,6 +91,7 @@ const SOURCES: &[&str] = &[
     include_str!("../scan.rs"),
     include_str!("../topic.rs"),
     include_str!("../time_scan.rs"),
+    include_str!("../../tag_index/table.rs"),
     include_str!("../../tables/plugin_kv.rs"),
     include_str!("../../read/plugin_lookup.rs"),
 ];
@@ -205,6 +208,7 @@ fn plans() -> String {
     let connection = open::reader(&dir.path().join("gateway.db")).unwrap();
     let words = Connection::open(search::path(dir.path())).unwrap();
     let topic = lookup::topic_number(&connection, &topic("x")).unwrap();
+    let tags = TagIndex::new(&connection, &store.memory.tags);
     let mut text = String::from("What answers each question\n");
     for (name, filter, in_topic) in shapes() {
         let filter = Filter::parse(&filter.to_string()).unwrap();
@@ -213,6 +217,7 @@ fn plans() -> String {
         let planner = Planner {
             connection: &connection,
             memory: &store.memory,
+            tags: &tags,
             conditions: &conditions,
             wanted: filter.limit.map_or(500, |limit| usize::try_from(limit).unwrap()),
             in_order: true,

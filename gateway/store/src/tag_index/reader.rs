@@ -1,0 +1,140 @@
+//! Reads the table and the tail as one index.
+
+use std::{cell::OnceCell, iter, sync::Arc};
+
+use rusqlite::Connection;
+
+use super::{
+    Entry, TagTail,
+    progress::Progress,
+    segment::{Segment, Snapshot},
+    table,
+};
+use crate::{event_rows::RowPosition, open};
+
+/// Sizes of the pages that [`TagIndex::events`] reads.
+const FIRST_PAGE: usize = 16;
+const MAX_PAGE: usize = 1_024;
+
+/// The tag index of one transaction. It costs nothing until it is used.
+///
+/// Without a transaction, it yields at least the events that were stored at its first use and still are. It may also
+/// yield removed ones.
+pub(crate) struct TagIndex<'c> {
+    connection: &'c Connection,
+    tail: &'c TagTail,
+    unwritten: OnceCell<Unwritten>,
+}
+
+/// The segments that have what the table lacks in a snapshot.
+struct Unwritten {
+    head: i64,
+    segments: Vec<Arc<Segment>>,
+}
+
+impl<'c> TagIndex<'c> {
+    pub const fn new(connection: &'c Connection, tail: &'c TagTail) -> Self {
+        Self { connection, tail, unwritten: OnceCell::new() }
+    }
+
+    /// Whether the stored event at this position has a tag with this key.
+    pub fn contains(&self, key: i64, place: RowPosition) -> rusqlite::Result<bool> {
+        let entry = Entry { key, place };
+        let is_unwritten =
+            self.unwritten()?.segments.iter().any(|segment| segment.contains(&entry));
+        Ok(is_unwritten || table::contains(self.connection, &entry)?)
+    }
+
+    /// Up to `max` positions of events with this key, newest first: before a position, and not older than `since`.
+    pub fn page(
+        &self,
+        key: i64,
+        before: RowPosition,
+        since: i64,
+        max: usize,
+    ) -> rusqlite::Result<Vec<RowPosition>> {
+        let mut unwritten = self.newest_unwritten(key, before)?;
+        let mut statement = self.connection.prepare_cached(table::RANGE)?;
+        let values = [before.created_at, before.row, since, key];
+        let mut rows = statement.query_map(values, table::place_in)?;
+        let mut written = rows.next().transpose()?;
+        let mut page = Vec::new();
+        while page.len() < max
+            && let Some(place) = written.max(unwritten)
+            && place.created_at >= since
+        {
+            page.push(place);
+            // An entry can be in both.
+            if written == Some(place) {
+                written = rows.next().transpose()?;
+            }
+            if unwritten == Some(place) {
+                unwritten = self.newest_unwritten(key, place)?;
+            }
+        }
+        Ok(page)
+    }
+
+    /// The positions of all events with this key, newest first. Reads little more than the caller takes.
+    pub fn events(&self, key: i64) -> impl Iterator<Item = rusqlite::Result<RowPosition>> {
+        let mut before = Some(RowPosition { created_at: i64::MAX, row: i64::MAX });
+        let mut size = FIRST_PAGE;
+        let mut page = Vec::new().into_iter();
+        iter::from_fn(move || {
+            if page.len() == 0 {
+                let next = match self.page(key, before.take()?, i64::MIN, size) {
+                    Ok(next) => next,
+                    Err(error) => return Some(Err(error)),
+                };
+                before = next.last().copied().filter(|_| next.len() == size);
+                size = MAX_PAGE.min(2 * size);
+                page = next.into_iter();
+            }
+            page.next().map(Ok)
+        })
+    }
+
+    fn newest_unwritten(
+        &self,
+        key: i64,
+        before: RowPosition,
+    ) -> rusqlite::Result<Option<RowPosition>> {
+        let Unwritten { head, segments } = self.unwritten()?;
+        let snapshot = Snapshot { connection: self.connection, head: *head };
+        let mut newest = None;
+        for segment in segments {
+            newest = newest.max(segment.newest_before(snapshot, key, before)?);
+        }
+        Ok(newest)
+    }
+
+    fn unwritten(&self) -> rusqlite::Result<&Unwritten> {
+        if let Some(unwritten) = self.unwritten.get() {
+            return Ok(unwritten);
+        }
+        let unwritten = Unwritten::of(self.connection, self.tail)?;
+        Ok(self.unwritten.get_or_init(|| unwritten))
+    }
+}
+
+impl Unwritten {
+    fn of(connection: &Connection, tail: &TagTail) -> rusqlite::Result<Self> {
+        // This fixes the snapshot first, so that the tail is at least as new.
+        let head = open::head(connection)?.cast_signed();
+        let complete = Progress::read(connection)?.map_or(head, |progress| progress.complete);
+        let (mut segments, lacking_until) = match tail.get() {
+            Some(tail) => (vec![tail.closed, tail.open], tail.after.min(head)),
+            None => (Vec::new(), head),
+        };
+        // No store is open, or its writer has finished a segment since the snapshot began.
+        if complete < lacking_until {
+            let mut entries = Vec::new();
+            table::each_event(connection, (complete, lacking_until), |row, event, _| {
+                entries.extend(Entry::all_of(event, row));
+                Ok(())
+            })?;
+            segments.push(Arc::new(Segment::of(entries)));
+        }
+        Ok(Self { head, segments })
+    }
+}

@@ -58,6 +58,13 @@ impl ProblemSource for Store {
                     "the disk is nearly full; events of peers, caches and web pages are refused";
                 problems.push(needs_space(ProblemCode::DiskLow, effect));
             }
+            if self.on_disk.must_keep_log() {
+                let effect = "the disk has failed to write the database; nothing is lost, but the \
+                              write-ahead log grows until the gateway restarts";
+                let problem = Problem::new(ProblemCode::StoreFailing, "database", effect);
+                problems
+                    .push(problem.remedy("check the disk, restart the gateway, and run", "doctor"));
+            }
             let downtimes = self.downtimes().await?;
             for queue in self.queue_use().await? {
                 if queue.is_full {

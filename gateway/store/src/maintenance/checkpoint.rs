@@ -115,9 +115,6 @@ impl Checkpointer {
             let followed = self.run_loop(&mut database);
             self.query_throttle.set_paused(false);
             let Err(error) = followed else { continue };
-            if let Unsettled::Database(error) = &error {
-                self.on_disk.doubt_after(error);
-            }
             if error.is_disk_full() {
                 // The writer reports this and frees space.
                 tracing::debug!(%error, "cannot copy the write-ahead log into the database");
@@ -189,7 +186,7 @@ impl Checkpointer {
         database: &mut DatabaseFlush,
     ) -> Result<(), Unsettled> {
         for _ in 0..MAX_PASSES {
-            database.flush()?;
+            database.flush().inspect_err(|_| self.on_disk.keep_log())?;
             let log = checkpoint(connection, "NOOP")?;
             if log.uncopied() <= MAX_BLOCKING_BYTES || self.stop.is_set() {
                 break;
@@ -231,12 +228,13 @@ impl Checkpointer {
         Ok(done)
     }
 
-    /// Runs a checkpoint, unless a part of the log may be missing on disk.
+    /// Runs a checkpoint, unless a part of the log or of the database may be missing on disk.
     fn copy(&self, connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus> {
-        if self.on_disk.is_in_doubt() {
+        if !self.on_disk.allows_checkpoint() {
             return Ok(WalStatus { done: false, ..checkpoint(connection, "NOOP")? });
         }
         checkpoint(connection, mode)
+            .inspect_err(|error| self.on_disk.doubt_after(connection, error))
     }
 
     /// Waits for a commit. Returns false after the timeout.
@@ -322,6 +320,41 @@ fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_database_is_flushed_before_a_restart_and_a_failure_keeps_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = dir.path().join("db");
+        let writer = Connection::open(&database).unwrap();
+        let sql = format!(
+            "PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0; \
+             CREATE TABLE t AS SELECT zeroblob({RESTART_BYTES})"
+        );
+        writer.execute_batch(&sql).unwrap();
+        let checkpointer = Checkpointer {
+            database,
+            durability: Durability::Full,
+            on_disk: DurableSeq::default(),
+            recent_log: Arc::new(RecentLog::new(1)),
+            query_throttle: LongQueryThrottle::default(),
+            metrics: Arc::default(),
+            stop: StopFlag::default(),
+        };
+        let ended = thread::scope(|scope| {
+            // This file cannot be flushed.
+            let run = scope
+                .spawn(|| checkpointer.run_loop(&mut DatabaseFlush::new("/dev/null".as_ref())));
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while !run.is_finished() && Instant::now() < deadline {
+                thread::sleep(RETRY_DELAY);
+            }
+            checkpointer.stop.set();
+            run.join().unwrap()
+        });
+        assert!(matches!(ended, Err(Unsettled::Disk(_))), "{ended:?}");
+        assert!(!checkpointer.on_disk.allows_checkpoint());
+    }
 
     #[test]
     fn only_a_large_database_that_grows_slowly_gets_a_long_log() {

@@ -77,6 +77,26 @@ async fn events_are_visible_before_the_flush_and_acknowledged_after_it() {
     assert_eq!(slow.store.outage(), None);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_failed_flush_of_the_database_the_next_start_copies_the_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    store.on_disk.keep_log();
+    write(&store, &Author::new(1).verified(1, 1, &[], "kept"), &[]).await;
+    let problems = store.problems().await.unwrap();
+    assert!(
+        problems.iter().any(|problem| problem.effect.contains("failed to write")),
+        "{problems:?}"
+    );
+    store.close().await;
+    drop(store);
+    assert!(dir.path().join("gateway.db-wal").metadata().unwrap().len() > 0);
+
+    let store = open(&dir).await;
+    assert_eq!(query(&store, &["{}"], Scope::All).await.0.len(), 1);
+    assert!(store.on_disk.allows_checkpoint());
+}
+
 fn peer() -> Origin {
     Origin::Gossip { topic: topic("t"), peer: nostr_gateway_pipeline::PeerId([7; 32]) }
 }

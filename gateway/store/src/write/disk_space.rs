@@ -148,11 +148,11 @@ impl DiskSpace {
             return;
         }
         self.uncopied += bytes;
-        if self.uncopied >= self.reserve / 4 && !self.on_disk.is_in_doubt() {
+        if self.uncopied >= self.reserve / 4 && self.on_disk.allows_checkpoint() {
             self.uncopied = 0;
             let copied = connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
             if let Err(error) = copied {
-                self.on_disk.doubt_after(&error);
+                self.on_disk.doubt_after(connection, &error);
                 tracing::debug!(%error, "cannot copy the write-ahead log into the database");
             }
         }
@@ -221,14 +221,14 @@ impl DiskSpace {
     /// Copies the write-ahead log into the database and truncates it. Returns false if a reader blocks this
     /// or the disk is too full.
     pub fn copy_log(&self, connection: &Connection) -> bool {
-        if self.on_disk.is_in_doubt() {
+        if !self.on_disk.allows_checkpoint() {
             return false;
         }
         let copy = || -> rusqlite::Result<i64> {
             connection.busy_timeout(COPY_TIMEOUT)?;
             connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))
         };
-        let copied = copy().inspect_err(|error| self.on_disk.doubt_after(error));
+        let copied = copy().inspect_err(|error| self.on_disk.doubt_after(connection, error));
         if let Err(error) = connection.busy_timeout(crate::sqlite::BUSY_TIMEOUT) {
             tracing::warn!(%error, "cannot reset the lock timeout of the writer");
         }

@@ -8,7 +8,8 @@
 //! they are later in the same log, so they cannot survive without these commits.
 //!
 //! After a failed sync, the kernel considers the lost pages written, and the next sync succeeds without them.
-//! So the whole log is rewritten before the next commit or checkpoint.
+//! So the whole log is rewritten before the next commit or checkpoint. If the database has lost pages that way, only
+//! the log has them, and SQLite copies them again only at the next start. So no checkpoint runs until then.
 
 use std::{
     cell::Cell,
@@ -23,7 +24,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::Seq;
-use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, config::DbConfig};
+use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, config::DbConfig, ffi};
 
 use super::disk_space;
 use crate::{config::Durability, sqlite};
@@ -87,6 +88,8 @@ struct State {
     newest: AtomicU64,
     /// A flush has failed, and the log was not rewritten since.
     is_in_doubt: AtomicBool,
+    /// A flush of the database has failed, so it may lack pages that SQLite counts as copied.
+    must_keep_log: AtomicBool,
 }
 
 impl DurableSeq {
@@ -115,10 +118,36 @@ impl DurableSeq {
         self.0.is_in_doubt.store(true, Ordering::Release);
     }
 
-    /// The same for a failed checkpoint, which may have failed to flush the log.
-    pub fn doubt_after(&self, error: &rusqlite::Error) {
-        if error.sqlite_error_code() == Some(ErrorCode::SystemIoFailure) {
-            self.doubt();
+    /// Records that a flush of the database has failed.
+    pub fn keep_log(&self) {
+        if !self.0.must_keep_log.swap(true, Ordering::AcqRel) {
+            tracing::error!(
+                "cannot flush the database; the write-ahead log grows until the gateway restarts"
+            );
+        }
+    }
+
+    pub fn must_keep_log(&self) -> bool {
+        self.0.must_keep_log.load(Ordering::Acquire)
+    }
+
+    pub fn allows_checkpoint(&self) -> bool {
+        !self.is_in_doubt() && !self.must_keep_log()
+    }
+
+    /// Records a failed checkpoint on this connection. It may have failed to flush the log or the database.
+    pub fn doubt_after(&self, connection: &Connection, error: &rusqlite::Error) {
+        if error.sqlite_error_code() != Some(ErrorCode::SystemIoFailure) {
+            return;
+        }
+        self.doubt();
+        // The next checkpoint copies the pages of the failed one again, but not those of earlier ones.
+        let is_flush = error
+            .sqlite_error()
+            .is_some_and(|error| error.extended_code == ffi::SQLITE_IOERR_FSYNC);
+        let copied = || connection.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(2));
+        if is_flush && copied() != Ok(0) {
+            self.keep_log();
         }
     }
 }
@@ -219,6 +248,14 @@ impl WalSync {
         Ok(())
     }
 
+    /// Copies the log into the database and empties it, unless it must be kept.
+    pub fn copy_log_at_stop(&self, connection: &Connection) -> Result<(), Unsettled> {
+        if self.on_disk.must_keep_log() {
+            return Err(io::Error::other("an earlier flush of the database has failed").into());
+        }
+        Ok(connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?)
+    }
+
     #[cfg(test)]
     pub fn with(flush: impl Fn() -> io::Result<()> + Send + 'static, on_disk: DurableSeq) -> Self {
         Self {
@@ -302,7 +339,7 @@ fn save_deleted(connection: &Connection) -> rusqlite::Result<()> {
     if busy == 0 {
         return Ok(());
     }
-    let busy = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY);
+    let busy = ffi::Error::new(ffi::SQLITE_BUSY);
     Err(rusqlite::Error::SqliteFailure(busy, None))
 }
 
@@ -430,12 +467,28 @@ mod tests {
         disk.recover_after_failure(&mut writer).unwrap();
         assert!(!on_disk.is_in_doubt() && !on_disk.has(1));
         // A checkpoint flushes the log, too.
-        for (code, is_in_doubt) in
-            [(rusqlite::ffi::SQLITE_FULL, false), (rusqlite::ffi::SQLITE_IOERR_FSYNC, true)]
-        {
-            let error = rusqlite::Error::SqliteFailure(rusqlite::ffi::Error::new(code), None);
-            on_disk.doubt_after(&error);
+        for (code, is_in_doubt) in [(ffi::SQLITE_FULL, false), (ffi::SQLITE_IOERR_FSYNC, true)] {
+            let error = rusqlite::Error::SqliteFailure(ffi::Error::new(code), None);
+            on_disk.doubt_after(&writer, &error);
             assert_eq!(on_disk.is_in_doubt(), is_in_doubt);
         }
+    }
+
+    #[test]
+    fn a_failed_checkpoint_keeps_the_log_only_if_an_earlier_one_has_copied_pages() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = dir.path().join("db");
+        let (writer, reader) = (open(&database), open(&database));
+        let error = rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_FSYNC), None);
+        let on_disk = DurableSeq::default();
+        writer.execute_batch("CREATE TABLE t (x)").unwrap();
+        on_disk.doubt_after(&writer, &error);
+        assert!(!on_disk.must_keep_log());
+
+        // The reader stops the checkpoint before the end of the log, so that it flushes nothing.
+        reader.execute_batch("BEGIN; SELECT * FROM t").unwrap();
+        writer.execute_batch("CREATE TABLE u (x); PRAGMA wal_checkpoint(PASSIVE)").unwrap();
+        on_disk.doubt_after(&writer, &error);
+        assert!(on_disk.must_keep_log());
     }
 }

@@ -164,10 +164,10 @@ pub(crate) fn run(
             Some(_) => disk.flush(shared.recent_log.newest()).map_err(Unsettled::Disk),
             None => Ok(()),
         })
-        .and_then(|()| Ok(connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?));
+        .and_then(|()| disk.copy_log_at_stop(&connection));
     if let Err(error) = copied {
         tracing::warn!(%error, "cannot copy the write-ahead log; the next start tries again");
-        // Closing the connection would copy it, although the disk may lack a part of it.
+        // Closing the connection would copy it, although the disk may lack a part of it or of the database.
         let option = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
         if let Err(error) = connection.set_db_config(option, true) {
             tracing::debug!(%error, "cannot disable the checkpoint on close");

@@ -1,6 +1,6 @@
 //! The writer's page cache: small as a rule, large while commits are, and empty when nothing is written.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nostr_gateway_sys::allocator;
 use rusqlite::Connection;
@@ -12,7 +12,7 @@ const LARGE_KIB: i64 = 32_000;
 const LARGE_GROUP: usize = 1_024;
 /// A commit may hold this much in changed pages, because those that spill to the log are often written twice.
 const SPILL_KIB: i64 = 8_000;
-/// Memory is released after this many commands, and this long without any.
+/// Memory is released after this many commands, and this long without any, or without a large commit.
 const RELEASE_AFTER_WRITES: usize = 4_096;
 const RELEASE_DELAY: Duration = Duration::from_secs(2);
 
@@ -21,7 +21,8 @@ const RELEASE_DELAY: Duration = Duration::from_secs(2);
 pub(crate) struct PageCache {
     /// Commands since the last release.
     writes: usize,
-    is_large: bool,
+    /// The time of the last large commit, while the cache is large.
+    large_at: Option<Instant>,
 }
 
 impl PageCache {
@@ -32,23 +33,26 @@ impl PageCache {
     }
 
     /// Notes a commit of this many commands.
-    pub(super) fn committed(&mut self, connection: &Connection, commands: usize) {
+    pub(super) fn committed(&mut self, connection: &Connection, commands: usize, now: Instant) {
         self.writes += commands;
-        if commands > LARGE_GROUP && !self.is_large {
-            self.is_large = true;
-            resize(connection, LARGE_KIB);
+        if commands > LARGE_GROUP {
+            if self.large_at.replace(now).is_none() {
+                resize(connection, LARGE_KIB);
+            }
+        } else if self.large_at.is_some_and(|at| now >= at + RELEASE_DELAY) {
+            self.release(connection);
         }
     }
 
     /// After how long without a command to call [`Self::release`], if that is worthwhile.
     pub(super) fn release_delay(&self) -> Option<Duration> {
-        (self.is_large || self.writes >= RELEASE_AFTER_WRITES).then_some(RELEASE_DELAY)
+        (self.large_at.is_some() || self.writes >= RELEASE_AFTER_WRITES).then_some(RELEASE_DELAY)
     }
 
     /// Empties the cache and returns free memory of this process to the system. Takes milliseconds; pages are
     /// read again when needed.
     pub(super) fn release(&mut self, connection: &Connection) {
-        if std::mem::take(self).is_large {
+        if std::mem::take(self).large_at.is_some() {
             resize(connection, USUAL_KIB);
         }
         if let Err(error) = connection.execute_batch("PRAGMA shrink_memory") {
@@ -95,18 +99,25 @@ mod tests {
             connection.execute("UPDATE t SET x = randomblob(20000000)", []).unwrap();
             cached(&connection)
         };
-        let mut cache = PageCache::default();
-        cache.committed(&connection, LARGE_GROUP);
+        let (mut cache, now) = (PageCache::default(), Instant::now());
+        cache.committed(&connection, LARGE_GROUP, now);
         assert_eq!(cache.release_delay(), None);
         assert!(cached_after_a_commit() < 10_000_000);
 
-        cache.committed(&connection, LARGE_GROUP + 1);
+        cache.committed(&connection, LARGE_GROUP + 1, now);
         assert_eq!(cache.release_delay(), Some(RELEASE_DELAY));
         assert!(cached_after_a_commit() > 20_000_000);
 
         cache.release(&connection);
         assert_eq!(cache.release_delay(), None);
         assert!(cached(&connection) < 200_000);
+        assert!(cached_after_a_commit() < 10_000_000);
+
+        // Small commits do not keep it large.
+        cache.committed(&connection, LARGE_GROUP + 1, now);
+        cache.committed(&connection, 1, now + RELEASE_DELAY / 2);
+        assert!(cached_after_a_commit() > 20_000_000);
+        cache.committed(&connection, 1, now + RELEASE_DELAY);
         assert!(cached_after_a_commit() < 10_000_000);
     }
 }

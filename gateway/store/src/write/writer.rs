@@ -115,7 +115,7 @@ pub(crate) fn run(
             if !changes.is_empty() {
                 stored = writer.store(&mut connection, disk, shared, &mut group, |_| None);
             }
-            cache.committed(&connection, group.len());
+            cache.committed(&connection, group.len(), Instant::now());
             match stored {
                 Ok(outcomes) => {
                     outage.end();

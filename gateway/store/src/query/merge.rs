@@ -11,7 +11,7 @@ use rusqlite::{CachedStatement, Connection};
 use super::limits::{QueryEnd, QueryLimits};
 use crate::{event_rows::RowPosition, tag_index::TagIndex};
 
-/// An index that SQLite has whole.
+/// An index that one statement reads. The tag index is partly in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Index {
     AuthorKind,

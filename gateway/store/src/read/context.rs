@@ -12,7 +12,7 @@ use nostr_gateway_protocol::{
     context::{self, ANSWER_KINDS, MAX_ANSWERS, PROFILE_KINDS},
     references::Reference,
 };
-use rusqlite::Connection;
+use rusqlite::{Connection, OptionalExtension};
 
 use crate::{
     Store, audience, event_rows,
@@ -53,8 +53,8 @@ pub(crate) fn answer_rows(
     for key in keys {
         for place in tags.events(key).take(MAX_ANSWERS * ANSWER_KINDS.len()) {
             let row = place?.row;
-            let kind: u16 = kind_of.query_row([row], |found| found.get(0))?;
-            if ANSWER_KINDS.contains(&kind) {
+            let kind: Option<u16> = kind_of.query_row([row], |found| found.get(0)).optional()?;
+            if kind.is_some_and(|kind| ANSWER_KINDS.contains(&kind)) {
                 rows.insert(row);
             }
         }

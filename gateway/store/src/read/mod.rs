@@ -13,7 +13,7 @@ pub(super) mod presence;
 mod private_names;
 pub(super) mod reader_pool;
 pub(super) mod related;
+mod requests_by_tag;
 mod restricted;
 pub(super) mod successor;
-mod tagged;
 mod updates;

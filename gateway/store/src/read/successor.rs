@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{Audience, LocalReason};
 use nostr_gateway_protocol::{Event, TopicName, kinds};
 use rusqlite::Connection;
 
-use super::tagged;
+use super::requests_by_tag;
 use crate::{
     audience, discarded, event_rows,
     tag_index::TagIndex,
@@ -77,7 +77,7 @@ fn candidates(
         .identifier()
         .map(|name| tag_key(b'a', &format!("{}:{}:{name}", event.kind, event.pubkey)));
     for key in address.into_iter().chain([tag_key(b'e', &event.id.to_string())]) {
-        rows.extend(tagged::deletion_requests(
+        rows.extend(requests_by_tag::find(
             connection,
             tags,
             key,

@@ -13,7 +13,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Params};
 
-use super::{disclosure::listed, tagged};
+use super::{disclosure::listed, requests_by_tag};
 use crate::{audience, event_rows, tag_index::TagIndex, tag_keys::tag_key};
 
 /// The event kinds of requests to delete or to vanish, and of events that have versions.
@@ -222,7 +222,7 @@ pub(super) fn source_of(
         let requests = |letter, value: String| -> rusqlite::Result<Vec<Found>> {
             let tag = tag_key(letter, &value);
             let mut found = Vec::new();
-            for row in tagged::deletion_requests(connection, tags, tag, &key, MAX_CANDIDATES)? {
+            for row in requests_by_tag::find(connection, tags, tag, &key, MAX_CANDIDATES)? {
                 found.extend(select(connection, "events WHERE row = ?1", [row], 1)?);
             }
             Ok(found)

@@ -23,26 +23,25 @@ const MAX_PAGE: usize = 1_024;
 pub(crate) struct TagIndex<'c> {
     connection: &'c Connection,
     tail: &'c TagTail,
-    unwritten: OnceCell<Unwritten>,
+    pinned: OnceCell<Pinned>,
 }
 
 /// The segments that have what the table lacks in a snapshot.
-struct Unwritten {
+struct Pinned {
     head: i64,
     segments: Vec<Arc<Segment>>,
 }
 
 impl<'c> TagIndex<'c> {
     pub const fn new(connection: &'c Connection, tail: &'c TagTail) -> Self {
-        Self { connection, tail, unwritten: OnceCell::new() }
+        Self { connection, tail, pinned: OnceCell::new() }
     }
 
     /// Whether the stored event at this position has a tag with this key.
     pub fn contains(&self, key: i64, place: RowPosition) -> rusqlite::Result<bool> {
         let entry = Entry { key, place };
-        let is_unwritten =
-            self.unwritten()?.segments.iter().any(|segment| segment.contains(&entry));
-        Ok(is_unwritten || table::contains(self.connection, &entry)?)
+        let is_in_tail = self.pinned()?.segments.iter().any(|segment| segment.contains(&entry));
+        Ok(is_in_tail || table::contains(self.connection, &entry)?)
     }
 
     /// Up to `max` positions of events with this key, newest first: before a position, and not older than `since`.
@@ -53,24 +52,28 @@ impl<'c> TagIndex<'c> {
         since: i64,
         max: usize,
     ) -> rusqlite::Result<Vec<RowPosition>> {
-        let mut unwritten = self.newest_unwritten(key, before)?;
+        let pinned = self.pinned()?;
+        let snapshot = Snapshot { connection: self.connection, head: pinned.head };
         let mut statement = self.connection.prepare_cached(table::RANGE)?;
         let values = [before.created_at, before.row, since, key];
         let mut rows = statement.query_map(values, table::place_in)?;
-        let mut written = rows.next().transpose()?;
+        let mut in_table = rows.next().transpose()?;
+        let mut in_tail = pinned.newest_before(key, before);
         let mut page = Vec::new();
         while page.len() < max
-            && let Some(place) = written.max(unwritten)
+            && let Some(place) = in_table.max(in_tail.map(|(place, _)| place))
             && place.created_at >= since
         {
-            page.push(place);
             // An entry can be in both.
-            if written == Some(place) {
-                written = rows.next().transpose()?;
+            let mut is_stored = in_table == Some(place);
+            if is_stored {
+                in_table = rows.next().transpose()?;
             }
-            if unwritten == Some(place) {
-                unwritten = self.newest_unwritten(key, place)?;
+            if let Some((_, segment)) = in_tail.filter(|(found, _)| *found == place) {
+                is_stored = is_stored || segment.is_stored(snapshot, place.row)?;
+                in_tail = pinned.newest_before(key, place);
             }
+            page.extend(is_stored.then_some(place));
         }
         Ok(page)
     }
@@ -94,39 +97,25 @@ impl<'c> TagIndex<'c> {
         })
     }
 
-    fn newest_unwritten(
-        &self,
-        key: i64,
-        before: RowPosition,
-    ) -> rusqlite::Result<Option<RowPosition>> {
-        let Unwritten { head, segments } = self.unwritten()?;
-        let snapshot = Snapshot { connection: self.connection, head: *head };
-        let mut newest = None;
-        for segment in segments {
-            newest = newest.max(segment.newest_before(snapshot, key, before)?);
+    fn pinned(&self) -> rusqlite::Result<&Pinned> {
+        if let Some(pinned) = self.pinned.get() {
+            return Ok(pinned);
         }
-        Ok(newest)
-    }
-
-    fn unwritten(&self) -> rusqlite::Result<&Unwritten> {
-        if let Some(unwritten) = self.unwritten.get() {
-            return Ok(unwritten);
-        }
-        let unwritten = Unwritten::of(self.connection, self.tail)?;
-        Ok(self.unwritten.get_or_init(|| unwritten))
+        let pinned = Pinned::of(self.connection, self.tail)?;
+        Ok(self.pinned.get_or_init(|| pinned))
     }
 }
 
-impl Unwritten {
+impl Pinned {
     fn of(connection: &Connection, tail: &TagTail) -> rusqlite::Result<Self> {
         // This fixes the snapshot first, so that the tail is at least as new.
         let head = open::head(connection)?.cast_signed();
         let complete = Progress::read(connection)?.map_or(head, |progress| progress.complete);
-        let (mut segments, lacking_until) = match tail.get() {
+        let (mut segments, lacking_until) = match tail.get().filter(|tail| tail.purged_at <= head) {
             Some(tail) => (vec![tail.closed, tail.open], tail.after.min(head)),
             None => (Vec::new(), head),
         };
-        // No store is open, or its writer has finished a segment since the snapshot began.
+        // No store is open, or its writer has finished or purged a segment since the snapshot began.
         if complete < lacking_until {
             let mut entries = Vec::new();
             table::each_event(connection, (complete, lacking_until), |row, event, _| {
@@ -136,5 +125,12 @@ impl Unwritten {
             segments.push(Arc::new(Segment::of(entries)));
         }
         Ok(Self { head, segments })
+    }
+
+    fn newest_before(&self, key: i64, before: RowPosition) -> Option<(RowPosition, &Segment)> {
+        let segments = self.segments.iter();
+        let found =
+            segments.filter_map(|segment| Some((segment.newest_before(key, before)?, &**segment)));
+        found.max_by_key(|(place, _)| *place)
     }
 }

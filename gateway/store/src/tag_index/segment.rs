@@ -29,6 +29,11 @@ impl Segment {
         self.0.read().entries.len()
     }
 
+    /// The number of events that are marked as removed.
+    pub fn removals(&self) -> usize {
+        self.0.read().removed.len()
+    }
+
     pub fn add(&self, entries: Vec<Entry>) {
         if !entries.is_empty() {
             self.0.write().entries.extend(entries);
@@ -40,7 +45,7 @@ impl Segment {
         self.0.write().removed.insert(row);
     }
 
-    /// Drops the entries of a failed commit, because its rows will be given to other events.
+    /// Drops the entries of a failed commit, because other events will get its sequence numbers.
     pub fn truncate(&self, head: i64) {
         self.0.write().entries.retain(|entry| entry.place.row <= head);
     }
@@ -58,27 +63,31 @@ impl Segment {
         taken
     }
 
-    /// The newest position before this one that has the key, among the events of a snapshot.
-    pub fn newest_before(
-        &self,
-        snapshot: Snapshot<'_>,
-        key: i64,
-        mut before: RowPosition,
-    ) -> rusqlite::Result<Option<RowPosition>> {
-        loop {
-            let end = Entry { key, place: before };
-            let found = self.0.read().entries.range(..end).next_back().copied();
-            let Some(entry) = found.filter(|entry| entry.key == key) else { return Ok(None) };
-            if self.is_stored(snapshot, entry.place.row)? {
-                return Ok(Some(entry.place));
-            }
-            before = entry.place;
-        }
+    /// The newest position before this one that has the key, whatever has happened to its event.
+    pub fn newest_before(&self, key: i64, before: RowPosition) -> Option<RowPosition> {
+        let found =
+            self.0.read().entries.range(..Entry { key, place: before }).next_back().copied();
+        found.filter(|entry| entry.key == key).map(|entry| entry.place)
     }
 
     /// Whether it has an entry, whatever has happened to the event.
     pub fn contains(&self, entry: &Entry) -> bool {
         self.0.read().entries.contains(entry)
+    }
+
+    /// Leaves out the entries whose events a snapshot does not have.
+    pub fn only_stored(
+        &self,
+        snapshot: Snapshot<'_>,
+        entries: Vec<Entry>,
+    ) -> rusqlite::Result<Vec<Entry>> {
+        let mut stored = Vec::with_capacity(entries.len());
+        for entry in entries {
+            if self.is_stored(snapshot, entry.place.row)? {
+                stored.push(entry);
+            }
+        }
+        Ok(stored)
     }
 
     /// Whether a snapshot has the event of an entry. For most, that is known without a query.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use super::segment::Segment;
 
-/// Empty unless a [`TagWriter`](super::TagWriter) has loaded it. Readers then take what they need from the events.
+/// A [`TagWriter`](super::TagWriter) loads it. Without one, readers take what the table lacks from the events.
 #[derive(Debug, Default)]
 pub(crate) struct TagTail(Mutex<Option<Segments>>);
 
@@ -14,6 +14,8 @@ pub(crate) struct TagTail(Mutex<Option<Segments>>);
 pub(super) struct Segments {
     /// The events up to this row are in neither segment.
     pub after: i64,
+    /// The segments lack entries that a snapshot from before this sequence number may need.
+    pub purged_at: i64,
     /// Is being written to the table.
     pub closed: Arc<Segment>,
     /// Takes the entries of new events.

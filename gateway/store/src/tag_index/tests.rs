@@ -56,6 +56,14 @@ impl Bench {
 
     /// Stores events with these values of the tag `t`, removes some at random, and leaves the transaction open.
     fn begin(&mut self, events: &[Vec<String>], removals: usize) -> (Model, i64) {
+        self.try_to_begin(events, removals).unwrap()
+    }
+
+    fn try_to_begin(
+        &mut self,
+        events: &[Vec<String>],
+        removals: usize,
+    ) -> rusqlite::Result<(Model, i64)> {
         self.connection.execute_batch("BEGIN").unwrap();
         let (mut stored, mut head, mut removed) = (self.stored.clone(), self.head, Vec::new());
         for values in events {
@@ -82,8 +90,8 @@ impl Bench {
             removed.push(row.cast_unsigned());
         }
         open::set_head(&self.connection, head.cast_unsigned()).unwrap();
-        self.writer.write(&self.connection, head.cast_unsigned(), &removed).unwrap();
-        (stored, head)
+        self.writer.write(&self.connection, head.cast_unsigned(), &removed)?;
+        Ok((stored, head))
     }
 
     fn commit(&mut self, after: (Model, i64)) {
@@ -152,7 +160,7 @@ fn assert_equal(index: &TagIndex<'_>, model: &Model, random: &mut StdRng) {
 fn every_snapshot_finds_exactly_its_own_events() {
     for seed in 0..8 {
         let (mut bench, mut random) = (Bench::new(seed), StdRng::seed_from_u64(seed + 100));
-        let mut steps_with_tail = 0;
+        let (mut steps_with_tail, mut purges) = (0, 0);
         for _ in 0..30 {
             if random.random_ratio(1, 4) {
                 bench.restart();
@@ -176,6 +184,7 @@ fn every_snapshot_finds_exactly_its_own_events() {
                 assert_equal(&TagIndex::new(&bench.connection, &tail), &bench.stored, &mut random);
                 assert_equal(&begun, &model, &mut random);
                 let Progress { complete, closed, next_key } = bench.progress();
+                purges += usize::from(tail.get().unwrap().purged_at == bench.head);
                 steps_with_tail += usize::from(complete < closed && next_key > 0);
             }
             assert_equal(&TagIndex::new(&late, &tail), &model, &mut random);
@@ -185,6 +194,7 @@ fn every_snapshot_finds_exactly_its_own_events() {
         }
         let orphans = "SELECT count(*) FROM tags WHERE event NOT IN (SELECT row FROM events)";
         assert_eq!(bench.count(orphans), 0, "seed {seed}");
+        assert!(purges > 0, "seed {seed} has never purged the tail");
         assert!(steps_with_tail > 30, "seed {seed} has hardly used the tail: {steps_with_tail}");
     }
 }
@@ -216,4 +226,29 @@ fn each_commit_writes_a_few_neighboring_rows_and_the_tail_stays_short() {
     }
     // Two segments of about 300 events, with 1.5 sequence numbers for each.
     assert!((500..1_000).contains(&longest_tail), "{longest_tail}");
+}
+
+#[test]
+fn damage_of_the_table_fails_one_commit_and_loses_no_entry() {
+    let mut bench = Bench::new(1);
+    let events = bench.random_events(10);
+    let after = bench.begin(&events, 0);
+    bench.commit(after);
+    let root = bench.count("SELECT rootpage FROM sqlite_schema WHERE name = 'tags'");
+    let page = bench.count("PRAGMA page_size");
+    bench.connection = Connection::open_in_memory().unwrap();
+    let mut bytes = std::fs::read(&bench.path).unwrap();
+    bytes[usize::try_from((root - 1) * page).unwrap()] = 0xff;
+    std::fs::write(&bench.path, bytes).unwrap();
+    bench.connection = Connection::open(&bench.path).unwrap();
+    let before = bench.progress();
+
+    let events = vec![vec!["new".to_owned()]; 20];
+    let failed = bench.try_to_begin(&events, 0).unwrap_err();
+    assert!(crate::damage::is_corruption(&failed), "{failed}");
+    bench.roll_back();
+    let after = bench.begin(&events, 0);
+    bench.commit(after);
+    assert_eq!(bench.progress(), before);
+    assert_eq!(bench.tail.get().unwrap().open.whole_keys(tag_key(b't', "new"), 1).len(), 20);
 }

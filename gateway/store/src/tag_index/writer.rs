@@ -27,6 +27,10 @@ const BYTES_PER_WEIGHT: usize = 256;
 const EVENTS_PER_WEIGHT: u64 = 5;
 /// About 40,000 ordinary events.
 const MAX_WEIGHT: u64 = 200_000;
+/// A query skips the entries of removed events one by one. So they are purged when there are this many such events.
+const MAX_REMOVALS: usize = if cfg!(test) { 8 } else { 2_000 };
+/// Entries that are copied out of a segment at a time.
+const CHUNK: usize = 4_096;
 
 /// The weight at which the open segment is full.
 fn capacity(head: Seq) -> u64 {
@@ -46,6 +50,8 @@ pub(crate) struct TagWriter {
     added: u64,
     /// What the state will be after the current transaction.
     next: Option<State>,
+    /// The table is damaged. Each further commit would fail at the same entry, so the tail grows until a repair.
+    is_blocked: bool,
 }
 
 #[derive(Clone)]
@@ -55,14 +61,6 @@ struct State {
     /// The entries of the closed segment that are not written yet.
     unwritten: u64,
     open_weight: u64,
-}
-
-impl State {
-    /// The table has everything up to this row.
-    fn at(row: i64) -> Self {
-        let segments = Segments { after: row, closed: Arc::default(), open: Arc::default() };
-        Self { segments, progress: Progress::at(row), unwritten: 0, open_weight: 0 }
-    }
 }
 
 impl TagWriter {
@@ -99,10 +97,10 @@ impl TagWriter {
         }
         let unwritten = closed.len() as u64;
         let (closed, open) = (Arc::new(Segment::of(closed)), Arc::new(Segment::of(open)));
-        let segments = Segments { after: progress.complete, closed, open };
+        let segments = Segments { after: progress.complete, purged_at: 0, closed, open };
         tail.set(segments.clone());
         let state = State { segments, progress, unwritten, open_weight };
-        Ok(Self { tail, state, added: 0, next: None })
+        Ok(Self { tail, state, added: 0, next: None, is_blocked: false })
     }
 
     /// Indexes a new event. Readers ignore it until they see its commit.
@@ -120,19 +118,12 @@ impl TagWriter {
         removed: &[Seq],
     ) -> rusqlite::Result<()> {
         self.mark_removed(removed);
-        if self.added == 0 {
+        if self.added == 0 || self.is_blocked {
             return Ok(());
         }
-        let snapshot = Snapshot { connection, head: head.cast_signed() };
-        let room = capacity(head).saturating_sub(self.state.open_weight);
-        let next = if self.added < room {
-            self.write_share(snapshot, room)?
-        } else if self.state.open_weight + self.added <= 2 * capacity(head) {
-            self.close_open_segment(snapshot)?
-        } else {
-            // Such a large commit would exceed the limits of the tail, and has many entries for each page anyway.
-            self.write_all(snapshot)?
-        };
+        let next = self.advance(Snapshot { connection, head: head.cast_signed() });
+        self.is_blocked = next.as_ref().is_err_and(damage::is_corruption);
+        let next = next?;
         if next.progress != self.state.progress {
             next.progress.save(connection)?;
         }
@@ -167,55 +158,64 @@ impl TagWriter {
         }
     }
 
-    /// Spreads the unwritten entries evenly over the weight for which the open segment has `room`.
-    fn write_share(&self, snapshot: Snapshot<'_>, room: u64) -> rusqlite::Result<State> {
+    fn advance(&self, snapshot: Snapshot<'_>) -> rusqlite::Result<State> {
         let mut next = self.state.clone();
-        let share = (next.unwritten * self.added).div_ceil(room);
-        let share = usize::try_from(share).unwrap_or(usize::MAX);
-        let entries = next.segments.closed.whole_keys(next.progress.next_key, share);
-        if let Some(last) = entries.last() {
-            next.progress.next_key = last.key + 1;
+        let capacity = capacity(snapshot.head.cast_unsigned());
+        let weight = next.open_weight + self.added;
+        if weight < capacity {
+            // Spreads the unwritten entries evenly over the weight that the open segment still takes.
+            let share = (next.unwritten * self.added).div_ceil(capacity - next.open_weight);
+            next.write_closed(snapshot, usize::try_from(share).unwrap_or(usize::MAX))?;
+            next.open_weight = weight;
+        } else {
+            next.rotate(snapshot)?;
         }
-        next.unwritten -= entries.len() as u64;
-        next.open_weight += self.added;
-        insert_stored(snapshot, &next.segments.closed, entries)?;
+        // Such a large commit would exceed the limits of the tail, and has many entries for each page anyway.
+        if weight > 2 * capacity {
+            next.rotate(snapshot)?;
+        }
+        if next.segments.closed.removals() + next.segments.open.removals() >= MAX_REMOVALS {
+            next.purge(snapshot)?;
+        }
         Ok(next)
-    }
-
-    fn close_open_segment(&self, snapshot: Snapshot<'_>) -> rusqlite::Result<State> {
-        let State { segments, progress, .. } = &self.state;
-        insert_rest(snapshot, &segments.closed, progress.next_key)?;
-        let mut next = State::at(progress.closed);
-        next.progress.closed = snapshot.head;
-        next.segments.closed = segments.open.clone();
-        next.unwritten = segments.open.len() as u64;
-        Ok(next)
-    }
-
-    fn write_all(&self, snapshot: Snapshot<'_>) -> rusqlite::Result<State> {
-        let State { segments, progress, .. } = &self.state;
-        insert_rest(snapshot, &segments.closed, progress.next_key)?;
-        insert_rest(snapshot, &segments.open, 0)?;
-        Ok(State::at(snapshot.head))
     }
 }
 
-/// Writes the entries of a segment from a key on.
-fn insert_rest(snapshot: Snapshot<'_>, segment: &Segment, from: i64) -> rusqlite::Result<()> {
-    insert_stored(snapshot, segment, segment.whole_keys(from, usize::MAX))
-}
-
-/// Writes entries of a segment, except those of removed events.
-fn insert_stored(
-    snapshot: Snapshot<'_>,
-    segment: &Segment,
-    entries: Vec<Entry>,
-) -> rusqlite::Result<()> {
-    let mut stored = Vec::with_capacity(entries.len());
-    for entry in entries {
-        if segment.is_stored(snapshot, entry.place.row)? {
-            stored.push(entry);
-        }
+impl State {
+    /// Writes about this many entries of the closed segment, except those of removed events.
+    fn write_closed(&mut self, snapshot: Snapshot<'_>, count: usize) -> rusqlite::Result<()> {
+        let closed = &self.segments.closed;
+        let entries = closed.whole_keys(self.progress.next_key, count);
+        let Some(last) = entries.last() else { return Ok(()) };
+        self.progress.next_key = last.key + 1;
+        self.unwritten -= entries.len() as u64;
+        table::insert(snapshot.connection, &closed.only_stored(snapshot, entries)?)
     }
-    table::insert(snapshot.connection, &stored)
+
+    /// Writes the rest of the closed segment, and closes the open one.
+    fn rotate(&mut self, snapshot: Snapshot<'_>) -> rusqlite::Result<()> {
+        for _ in 0..self.unwritten.div_ceil(CHUNK as u64) {
+            self.write_closed(snapshot, CHUNK)?;
+        }
+        let complete = self.progress.closed;
+        self.progress = Progress { closed: snapshot.head, ..Progress::at(complete) };
+        self.segments.after = complete;
+        self.segments.closed = std::mem::take(&mut self.segments.open);
+        self.unwritten = self.segments.closed.len() as u64;
+        self.open_weight = 0;
+        Ok(())
+    }
+
+    /// Replaces the segments with copies that lack the removed events. Running queries keep the old ones.
+    fn purge(&mut self, snapshot: Snapshot<'_>) -> rusqlite::Result<()> {
+        let copy = |segment: &Segment, from: i64| {
+            let stored = segment.only_stored(snapshot, segment.whole_keys(from, usize::MAX));
+            stored.map(|entries| Arc::new(Segment::of(entries)))
+        };
+        self.segments.closed = copy(&self.segments.closed, self.progress.next_key)?;
+        self.segments.open = copy(&self.segments.open, 0)?;
+        self.segments.purged_at = snapshot.head;
+        self.unwritten = self.segments.closed.len() as u64;
+        Ok(())
+    }
 }

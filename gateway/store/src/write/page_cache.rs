@@ -12,7 +12,8 @@ const LARGE_KIB: i64 = 32_000;
 const LARGE_GROUP: usize = 1_024;
 /// A commit may hold this much in changed pages, because those that spill to the log are often written twice.
 const SPILL_KIB: i64 = 8_000;
-/// Memory is released after this many commands, and this long without any, or without a large commit.
+/// Memory is released after this many commands, and this long without any. A large cache is also released this long
+/// after the last large commit.
 const RELEASE_AFTER_WRITES: usize = 4_096;
 const RELEASE_DELAY: Duration = Duration::from_secs(2);
 

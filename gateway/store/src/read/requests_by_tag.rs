@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use crate::{memory, tag_index::TagIndex};
 
 /// The rows of an author's newest deletion requests that have a tag with this key.
-pub(super) fn deletion_requests(
+pub(super) fn find(
     connection: &Connection,
     tags: &TagIndex<'_>,
     key: i64,

@@ -14,7 +14,7 @@ use crate::{
     Store,
     review_queue::QueueUse,
     waiting::{Downtimes, Wait},
-    write::outage::Cause,
+    write::{outage::Cause, wal_sync::NEEDS_RESTART},
 };
 
 const MAX_REVIEW_WAIT_S: u64 = 86_400;
@@ -40,6 +40,9 @@ impl ProblemSource for Store {
             let problem = Problem::new(ProblemCode::DatabaseDamaged, "", "the database is damaged");
             return Some(problem.remedy("stop the gateway, and restore a backup or run", "repair"));
         }
+        if self.on_disk.needs_restart() {
+            return Some(store_failing(NEEDS_RESTART));
+        }
         Some(match self.failing.cause()? {
             Cause::DiskFull => needs_space(
                 ProblemCode::DiskFull,
@@ -57,13 +60,6 @@ impl ProblemSource for Store {
                 let effect =
                     "the disk is nearly full; events of peers, caches and web pages are refused";
                 problems.push(needs_space(ProblemCode::DiskLow, effect));
-            }
-            if self.on_disk.must_keep_log() {
-                let effect = "the disk has failed to write the database; nothing is lost, but the \
-                              write-ahead log grows until the gateway restarts";
-                let problem = Problem::new(ProblemCode::StoreFailing, "database", effect);
-                problems
-                    .push(problem.remedy("check the disk, restart the gateway, and run", "doctor"));
             }
             let downtimes = self.downtimes().await?;
             for queue in self.queue_use().await? {

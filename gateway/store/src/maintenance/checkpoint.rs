@@ -111,7 +111,7 @@ struct Checkpointer {
 impl Checkpointer {
     fn run(&self) {
         let mut database = DatabaseFlush::new(&self.database);
-        while !self.stop.is_set() {
+        while !self.stop.is_set() && !self.on_disk.needs_restart() {
             let followed = self.run_loop(&mut database);
             self.query_throttle.set_paused(false);
             let Err(error) = followed else { continue };
@@ -130,7 +130,7 @@ impl Checkpointer {
         let (mut refused_at, mut seen) = (0, 0);
         let mut wal_restart = WalRestart::default();
         let (mut last_commit, mut last_copy) = (Instant::now(), Instant::now());
-        while !self.stop.is_set() {
+        while !self.stop.is_set() && !self.on_disk.needs_restart() {
             let committed =
                 self.committed(seen, if wal_restart.wanted { RETRY_DELAY } else { IDLE_AFTER });
             if committed {
@@ -186,7 +186,7 @@ impl Checkpointer {
         database: &mut DatabaseFlush,
     ) -> Result<(), Unsettled> {
         for _ in 0..MAX_PASSES {
-            database.flush().inspect_err(|_| self.on_disk.keep_log())?;
+            database.flush().inspect_err(|_| self.on_disk.doubt_database())?;
             let log = checkpoint(connection, "NOOP")?;
             if log.uncopied() <= MAX_BLOCKING_BYTES || self.stop.is_set() {
                 break;
@@ -230,7 +230,7 @@ impl Checkpointer {
 
     /// Runs a checkpoint, unless a part of the log or of the database may be missing on disk.
     fn copy(&self, connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus> {
-        if !self.on_disk.allows_checkpoint() {
+        if self.on_disk.is_in_doubt() {
             return Ok(WalStatus { done: false, ..checkpoint(connection, "NOOP")? });
         }
         checkpoint(connection, mode)
@@ -353,7 +353,7 @@ mod tests {
             run.join().unwrap()
         });
         assert!(matches!(ended, Err(Unsettled::Disk(_))), "{ended:?}");
-        assert!(!checkpointer.on_disk.allows_checkpoint());
+        assert!(checkpointer.on_disk.needs_restart());
     }
 
     #[test]

@@ -81,20 +81,18 @@ async fn events_are_visible_before_the_flush_and_acknowledged_after_it() {
 async fn after_a_failed_flush_of_the_database_the_next_start_copies_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir).await;
-    store.on_disk.keep_log();
-    write(&store, &Author::new(1).verified(1, 1, &[], "kept"), &[]).await;
-    let problems = store.problems().await.unwrap();
-    assert!(
-        problems.iter().any(|problem| problem.effect.contains("failed to write")),
-        "{problems:?}"
-    );
+    let [kept, refused] = [1, 2].map(|at| Author::new(1).verified(at, 1, &[], ""));
+    write(&store, &kept, &[]).await;
+    store.on_disk.doubt_database();
+    assert!(store.outage().unwrap().effect.contains("until the gateway restarts"));
+    try_to_write(&store, &refused, &[], false, client()).await.unwrap_err();
     store.close().await;
     drop(store);
     assert!(dir.path().join("gateway.db-wal").metadata().unwrap().len() > 0);
 
     let store = open(&dir).await;
     assert_eq!(query(&store, &["{}"], Scope::All).await.0.len(), 1);
-    assert!(store.on_disk.allows_checkpoint());
+    assert_eq!(write(&store, &refused, &[]).await, WriteOutcome::New(2));
 }
 
 fn peer() -> Origin {

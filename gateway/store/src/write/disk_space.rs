@@ -148,7 +148,7 @@ impl DiskSpace {
             return;
         }
         self.uncopied += bytes;
-        if self.uncopied >= self.reserve / 4 && self.on_disk.allows_checkpoint() {
+        if self.uncopied >= self.reserve / 4 && !self.on_disk.is_in_doubt() {
             self.uncopied = 0;
             let copied = connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
             if let Err(error) = copied {
@@ -221,7 +221,7 @@ impl DiskSpace {
     /// Copies the write-ahead log into the database and truncates it. Returns false if a reader blocks this
     /// or the disk is too full.
     pub fn copy_log(&self, connection: &Connection) -> bool {
-        if !self.on_disk.allows_checkpoint() {
+        if self.on_disk.is_in_doubt() {
             return false;
         }
         let copy = || -> rusqlite::Result<i64> {

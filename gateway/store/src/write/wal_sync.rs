@@ -9,7 +9,7 @@
 //!
 //! After a failed sync, the kernel considers the lost pages written, and the next sync succeeds without them.
 //! So the whole log is rewritten before the next commit or checkpoint. If the database has lost pages that way, only
-//! the log has them, and SQLite copies them again only at the next start. So no checkpoint runs until then.
+//! the log has them, and SQLite copies them again only at the next start. So nothing is written until then.
 
 use std::{
     cell::Cell,
@@ -32,6 +32,9 @@ use crate::{config::Durability, sqlite};
 /// SQLite continues to write to a deleted log, but a restart would not find it.
 const DELETED: &str = "the write-ahead log (gateway.db-wal) was deleted by another program; restart the \
                        gateway, which saves its content";
+
+pub(crate) const NEEDS_RESTART: &str =
+    "the disk has failed to write the database: events cannot be stored until the gateway restarts";
 
 /// The number of hard links to a file.
 #[cfg(unix)]
@@ -89,7 +92,7 @@ struct State {
     /// A flush has failed, and the log was not rewritten since.
     is_in_doubt: AtomicBool,
     /// A flush of the database has failed, so it may lack pages that SQLite counts as copied.
-    must_keep_log: AtomicBool,
+    needs_restart: AtomicBool,
 }
 
 impl DurableSeq {
@@ -107,10 +110,9 @@ impl DurableSeq {
         position <= self.newest()
     }
 
-    /// Whether the disk may lack a part of the log. A power failure during a checkpoint would then damage the
-    /// database.
+    /// Whether the disk may lack a part of the log or of the database. A checkpoint could then damage the database.
     pub fn is_in_doubt(&self) -> bool {
-        self.0.is_in_doubt.load(Ordering::Acquire)
+        self.0.is_in_doubt.load(Ordering::Acquire) || self.needs_restart()
     }
 
     /// Records that a write or flush has failed.
@@ -119,20 +121,14 @@ impl DurableSeq {
     }
 
     /// Records that a flush of the database has failed.
-    pub fn keep_log(&self) {
-        if !self.0.must_keep_log.swap(true, Ordering::AcqRel) {
-            tracing::error!(
-                "cannot flush the database; the write-ahead log grows until the gateway restarts"
-            );
+    pub fn doubt_database(&self) {
+        if !self.0.needs_restart.swap(true, Ordering::AcqRel) {
+            tracing::error!("{NEEDS_RESTART}");
         }
     }
 
-    pub fn must_keep_log(&self) -> bool {
-        self.0.must_keep_log.load(Ordering::Acquire)
-    }
-
-    pub fn allows_checkpoint(&self) -> bool {
-        !self.is_in_doubt() && !self.must_keep_log()
+    pub fn needs_restart(&self) -> bool {
+        self.0.needs_restart.load(Ordering::Acquire)
     }
 
     /// Records a failed checkpoint on this connection. It may have failed to flush the log or the database.
@@ -147,7 +143,7 @@ impl DurableSeq {
             .is_some_and(|error| error.extended_code == ffi::SQLITE_IOERR_FSYNC);
         let copied = || connection.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(2));
         if is_flush && copied() != Ok(0) {
-            self.keep_log();
+            self.doubt_database();
         }
     }
 }
@@ -233,6 +229,10 @@ impl WalSync {
     /// # Errors
     /// When that fails; the log is still in doubt then.
     pub fn recover_after_failure(&self, connection: &mut Connection) -> Result<(), Unsettled> {
+        // A commit could build on an outdated page, and a checkpoint would drop the current one.
+        if self.on_disk.needs_restart() {
+            return Err(io::Error::other(NEEDS_RESTART).into());
+        }
         if !self.on_disk.is_in_doubt() {
             return Ok(());
         }
@@ -246,14 +246,6 @@ impl WalSync {
         }
         self.on_disk.0.is_in_doubt.store(false, Ordering::Release);
         Ok(())
-    }
-
-    /// Copies the log into the database and empties it, unless it must be kept.
-    pub fn copy_log_at_stop(&self, connection: &Connection) -> Result<(), Unsettled> {
-        if self.on_disk.must_keep_log() {
-            return Err(io::Error::other("an earlier flush of the database has failed").into());
-        }
-        Ok(connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?)
     }
 
     #[cfg(test)]
@@ -475,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_checkpoint_keeps_the_log_only_if_an_earlier_one_has_copied_pages() {
+    fn a_failed_checkpoint_needs_a_restart_only_if_an_earlier_one_has_copied_pages() {
         let dir = tempfile::tempdir().unwrap();
         let database = dir.path().join("db");
         let (writer, reader) = (open(&database), open(&database));
@@ -483,12 +475,12 @@ mod tests {
         let on_disk = DurableSeq::default();
         writer.execute_batch("CREATE TABLE t (x)").unwrap();
         on_disk.doubt_after(&writer, &error);
-        assert!(!on_disk.must_keep_log());
+        assert!(!on_disk.needs_restart());
 
         // The reader stops the checkpoint before the end of the log, so that it flushes nothing.
         reader.execute_batch("BEGIN; SELECT * FROM t").unwrap();
         writer.execute_batch("CREATE TABLE u (x); PRAGMA wal_checkpoint(PASSIVE)").unwrap();
         on_disk.doubt_after(&writer, &error);
-        assert!(on_disk.must_keep_log());
+        assert!(on_disk.needs_restart());
     }
 }

@@ -164,7 +164,7 @@ pub(crate) fn run(
             Some(_) => disk.flush(shared.recent_log.newest()).map_err(Unsettled::Disk),
             None => Ok(()),
         })
-        .and_then(|()| disk.copy_log_at_stop(&connection));
+        .and_then(|()| Ok(connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?));
     if let Err(error) = copied {
         tracing::warn!(%error, "cannot copy the write-ahead log; the next start tries again");
         // Closing the connection would copy it, although the disk may lack a part of it or of the database.

@@ -9,7 +9,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use rusqlite::{CachedStatement, Connection};
 
 use super::limits::{QueryEnd, QueryLimits};
-use crate::{event_rows::RowPosition, tag_index::TagIndex};
+use crate::{event_rows::RowPosition, tag_index::TagRanges};
 
 /// An index that one statement reads. The tag index is partly in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Index {
 /// Reads the index that contains all ranges of a merge.
 pub(super) enum RangeReader<'c> {
     Table(CachedStatement<'c>),
-    Tags(&'c TagIndex<'c>),
+    Tags(TagRanges<'c>),
 }
 
 impl<'c> RangeReader<'c> {

@@ -198,7 +198,7 @@ impl<'q> Planner<'q> {
         let (reader, keys) = match driver {
             DrivingIndex::Tag(n) => {
                 let keys = self.conditions.tags.get(n).map(|tag| tag.keys.clone());
-                (RangeReader::Tags(self.tags), keys.unwrap_or_default())
+                (RangeReader::Tags(self.tags.ranges()?), keys.unwrap_or_default())
             }
             _ => {
                 let reader = RangeReader::of(self.connection, Index::Topic)?;

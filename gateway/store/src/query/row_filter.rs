@@ -14,7 +14,7 @@ use crate::{
     event_rows::RowPosition,
     hidden,
     memory::event_cache::{EventCache, EventRow},
-    tag_index::TagIndex,
+    tag_index::{TagIndex, TagLookup},
     topic_members, versions,
 };
 
@@ -44,6 +44,8 @@ pub(super) struct RowFilter<'q> {
     /// Tag conditions that are looked up in the index before the event is read.
     probes: Vec<usize>,
     tags: &'q TagIndex<'q>,
+    /// `None` if the filter has no tags.
+    tagged: Option<TagLookup<'q>>,
     /// Whether membership in the topic must be checked.
     ask_topic: bool,
     /// Whether the id must be checked.
@@ -81,6 +83,7 @@ impl<'q> RowFilter<'q> {
             is_stored: false,
             probes: Vec::new(),
             tags,
+            tagged: if conditions.tags.is_empty() { None } else { Some(tags.lookup()?) },
             ask_topic: true,
             ask_id: false,
             member: connection.prepare_cached(topic_members::MEMBER)?,
@@ -128,10 +131,12 @@ impl<'q> RowFilter<'q> {
     /// Returns the event's row if the event matches and the viewer may see it.
     pub fn take(&mut self, place: RowPosition) -> Result<Option<EventRow>, StoreError> {
         for n in &self.probes {
-            let Some(tag) = self.conditions.tags.get(*n) else { continue };
+            let Some((tag, tagged)) = self.conditions.tags.get(*n).zip(self.tagged.as_mut()) else {
+                continue;
+            };
             let mut is_tagged = false;
             for key in &tag.keys {
-                is_tagged = is_tagged || self.tags.contains(*key, place)?;
+                is_tagged = is_tagged || tagged.contains(*key, place)?;
             }
             if !is_tagged {
                 return Ok(None);

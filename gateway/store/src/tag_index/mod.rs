@@ -17,7 +17,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use reader::TagIndex;
+pub(crate) use reader::{TagIndex, TagLookup, TagRanges};
 #[cfg(test)]
 pub(crate) use table::{CONTAINS, EVENTS, RANGE};
 pub(crate) use table::{fill_if_missing, remove};

@@ -2,7 +2,7 @@
 
 use std::{cell::OnceCell, iter, sync::Arc};
 
-use rusqlite::Connection;
+use rusqlite::{CachedStatement, Connection};
 
 use super::{
     Entry, TagTail,
@@ -37,45 +37,16 @@ impl<'c> TagIndex<'c> {
         Self { connection, tail, pinned: OnceCell::new() }
     }
 
-    /// Whether the stored event at this position has a tag with this key.
-    pub fn contains(&self, key: i64, place: RowPosition) -> rusqlite::Result<bool> {
-        let entry = Entry { key, place };
-        let is_in_tail = self.pinned()?.segments.iter().any(|segment| segment.contains(&entry));
-        Ok(is_in_tail || table::contains(self.connection, &entry)?)
+    /// Prepares to read ranges.
+    pub fn ranges(&self) -> rusqlite::Result<TagRanges<'_>> {
+        let statement = self.connection.prepare_cached(table::RANGE)?;
+        Ok(TagRanges { connection: self.connection, pinned: self.pinned()?, statement })
     }
 
-    /// Up to `max` positions of events with this key, newest first: before a position, and not older than `since`.
-    pub fn page(
-        &self,
-        key: i64,
-        before: RowPosition,
-        since: i64,
-        max: usize,
-    ) -> rusqlite::Result<Vec<RowPosition>> {
-        let pinned = self.pinned()?;
-        let snapshot = Snapshot { connection: self.connection, head: pinned.head };
-        let mut statement = self.connection.prepare_cached(table::RANGE)?;
-        let values = [before.created_at, before.row, since, key];
-        let mut rows = statement.query_map(values, table::place_in)?;
-        let mut in_table = rows.next().transpose()?;
-        let mut in_tail = pinned.newest_before(key, before);
-        let mut page = Vec::new();
-        while page.len() < max
-            && let Some(place) = in_table.max(in_tail.map(|(place, _)| place))
-            && place.created_at >= since
-        {
-            // An entry can be in both.
-            let mut is_stored = in_table == Some(place);
-            if is_stored {
-                in_table = rows.next().transpose()?;
-            }
-            if let Some((_, segment)) = in_tail.filter(|(found, _)| *found == place) {
-                is_stored = is_stored || segment.is_stored(snapshot, place.row)?;
-                in_tail = pinned.newest_before(key, place);
-            }
-            page.extend(is_stored.then_some(place));
-        }
-        Ok(page)
+    /// Prepares to look up single entries.
+    pub fn lookup(&self) -> rusqlite::Result<TagLookup<'_>> {
+        let statement = self.connection.prepare_cached(table::CONTAINS)?;
+        Ok(TagLookup { pinned: self.pinned()?, statement })
     }
 
     /// The positions of all events with this key, newest first. Reads little more than the caller takes.
@@ -85,7 +56,11 @@ impl<'c> TagIndex<'c> {
         let mut page = Vec::new().into_iter();
         iter::from_fn(move || {
             if page.len() == 0 {
-                let next = match self.page(key, before.take()?, i64::MIN, size) {
+                let end = before.take()?;
+                let next = match self
+                    .ranges()
+                    .and_then(|mut ranges| ranges.page(key, end, i64::MIN, size))
+                {
                     Ok(next) => next,
                     Err(error) => return Some(Err(error)),
                 };
@@ -103,6 +78,62 @@ impl<'c> TagIndex<'c> {
         }
         let pinned = Pinned::of(self.connection, self.tail)?;
         Ok(self.pinned.get_or_init(|| pinned))
+    }
+}
+
+pub(crate) struct TagRanges<'i> {
+    connection: &'i Connection,
+    pinned: &'i Pinned,
+    statement: CachedStatement<'i>,
+}
+
+impl TagRanges<'_> {
+    /// Up to `max` positions of events with this key, newest first: before a position, and not older than `since`.
+    pub fn page(
+        &mut self,
+        key: i64,
+        before: RowPosition,
+        since: i64,
+        max: usize,
+    ) -> rusqlite::Result<Vec<RowPosition>> {
+        let snapshot = Snapshot { connection: self.connection, head: self.pinned.head };
+        let values = [before.created_at, before.row, since, key];
+        let mut rows = self.statement.query_map(values, table::place_in)?;
+        let mut in_table = rows.next().transpose()?;
+        let mut in_tail = self.pinned.newest_before(key, before);
+        let mut page = Vec::new();
+        while page.len() < max
+            && let Some(place) = in_table.max(in_tail.map(|(place, _)| place))
+            && place.created_at >= since
+        {
+            // An entry can be in both.
+            let mut is_stored = in_table == Some(place);
+            if is_stored {
+                in_table = rows.next().transpose()?;
+            }
+            if let Some((_, segment)) = in_tail.filter(|(found, _)| *found == place) {
+                is_stored = is_stored || segment.is_stored(snapshot, place.row)?;
+                in_tail = self.pinned.newest_before(key, place);
+            }
+            if is_stored {
+                page.push(place);
+            }
+        }
+        Ok(page)
+    }
+}
+
+pub(crate) struct TagLookup<'i> {
+    pinned: &'i Pinned,
+    statement: CachedStatement<'i>,
+}
+
+impl TagLookup<'_> {
+    /// Whether the stored event at this position has a tag with this key.
+    pub fn contains(&mut self, key: i64, place: RowPosition) -> rusqlite::Result<bool> {
+        let entry = Entry { key, place };
+        let is_in_tail = self.pinned.segments.iter().any(|segment| segment.contains(&entry));
+        Ok(is_in_tail || self.statement.exists(table::columns(&entry))?)
     }
 }
 

@@ -16,13 +16,17 @@ pub(super) struct Segment(RwLock<Content>);
 #[derive(Debug, Default)]
 struct Content {
     entries: BTreeSet<Entry>,
+    /// Includes the keys of all entries. Most lookups find nothing, and this tells it with fewer cache misses.
+    keys: HashSet<i64>,
     /// The rows of events whose removal has begun. It may not be committed yet, or was rolled back.
     removed: HashSet<i64>,
 }
 
 impl Segment {
     pub fn of(entries: Vec<Entry>) -> Self {
-        Self(RwLock::new(Content { entries: entries.into_iter().collect(), ..Content::default() }))
+        let keys = entries.iter().map(|entry| entry.key).collect();
+        let entries = entries.into_iter().collect();
+        Self(RwLock::new(Content { entries, keys, removed: HashSet::new() }))
     }
 
     pub fn len(&self) -> usize {
@@ -35,9 +39,9 @@ impl Segment {
     }
 
     pub fn add(&self, entries: Vec<Entry>) {
-        if !entries.is_empty() {
-            self.0.write().entries.extend(entries);
-        }
+        let mut content = self.0.write();
+        content.keys.extend(entries.iter().map(|entry| entry.key));
+        content.entries.extend(entries);
     }
 
     /// Must be called before the removal is committed.
@@ -65,14 +69,18 @@ impl Segment {
 
     /// The newest position before this one that has the key, whatever has happened to its event.
     pub fn newest_before(&self, key: i64, before: RowPosition) -> Option<RowPosition> {
-        let found =
-            self.0.read().entries.range(..Entry { key, place: before }).next_back().copied();
+        let content = self.0.read();
+        if !content.keys.contains(&key) {
+            return None;
+        }
+        let found = content.entries.range(..Entry { key, place: before }).next_back();
         found.filter(|entry| entry.key == key).map(|entry| entry.place)
     }
 
     /// Whether it has an entry, whatever has happened to the event.
     pub fn contains(&self, entry: &Entry) -> bool {
-        self.0.read().entries.contains(entry)
+        let content = self.0.read();
+        content.keys.contains(&entry.key) && content.entries.contains(entry)
     }
 
     /// Leaves out the entries whose events a snapshot does not have.

@@ -22,12 +22,8 @@ const INSERT_ONE: &str = "INSERT OR IGNORE INTO tags (key, created_at, event) VA
 static INSERT_MANY: LazyLock<String> =
     LazyLock::new(|| INSERT_ONE.to_owned() + &", (?, ?, ?)".repeat(ENTRIES_PER_STATEMENT - 1));
 
-const fn columns(entry: &Entry) -> [i64; 3] {
+pub(super) const fn columns(entry: &Entry) -> [i64; 3] {
     [entry.key, entry.place.created_at, entry.place.row]
-}
-
-pub(super) fn contains(connection: &Connection, entry: &Entry) -> rusqlite::Result<bool> {
-    connection.prepare_cached(CONTAINS)?.exists(columns(entry))
 }
 
 pub(super) fn insert(connection: &Connection, entries: &[Entry]) -> rusqlite::Result<()> {

@@ -142,7 +142,11 @@ fn assert_equal(index: &TagIndex<'_>, model: &Model, random: &mut StdRng) {
             expected.push(place);
         }
         if random.random_ratio(1, 16) {
-            assert_eq!(index.contains(key, place).unwrap(), is_tagged, "{place:?}");
+            assert_eq!(
+                index.lookup().unwrap().contains(key, place).unwrap(),
+                is_tagged,
+                "{place:?}"
+            );
         }
     }
     expected.sort_unstable_by(|a, b| b.cmp(a));
@@ -153,7 +157,7 @@ fn assert_equal(index: &TagIndex<'_>, model: &Model, random: &mut StdRng) {
     let (since, max) = (random.random_range(0..30), random.random_range(1..20));
     expected.retain(|place| *place < before && place.created_at >= since);
     expected.truncate(max);
-    assert_eq!(index.page(key, before, since, max).unwrap(), expected);
+    assert_eq!(index.ranges().unwrap().page(key, before, since, max).unwrap(), expected);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Adds the tags of new events to the tail, and moves older ones from there to the table.
 //!
-//! While the open segment fills, each commit writes its share of the closed one, so that none stalls. When the open
+//! While the open segment fills, commits write the closed one in small steps, so that none stalls. When the open
 //! segment is full, the closed one is in the table, and the open one takes its place.
 
 use std::sync::Arc;
@@ -27,6 +27,8 @@ const BYTES_PER_WEIGHT: usize = 256;
 const EVENTS_PER_WEIGHT: u64 = 5;
 /// About 40,000 ordinary events.
 const MAX_WEIGHT: u64 = 200_000;
+/// The closed segment is written in at most this many steps. Otherwise each lone event would change a page of it.
+const MAX_STEPS: u64 = 1_024;
 /// A query skips the entries of removed events one by one. So they are purged when there are this many such events.
 const MAX_REMOVALS: usize = if cfg!(test) { 8 } else { 2_000 };
 /// Entries that are copied out of a segment at a time.
@@ -61,6 +63,8 @@ struct State {
     /// The entries of the closed segment that are not written yet.
     unwritten: u64,
     open_weight: u64,
+    /// The weight of the open segment at the last step.
+    weight_at_step: u64,
 }
 
 impl TagWriter {
@@ -99,7 +103,8 @@ impl TagWriter {
         let (closed, open) = (Arc::new(Segment::of(closed)), Arc::new(Segment::of(open)));
         let segments = Segments { after: progress.complete, purged_at: 0, closed, open };
         tail.set(segments.clone());
-        let state = State { segments, progress, unwritten, open_weight };
+        let state =
+            State { segments, progress, unwritten, open_weight, weight_at_step: open_weight };
         Ok(Self { tail, state, added: 0, next: None, is_blocked: false })
     }
 
@@ -162,13 +167,15 @@ impl TagWriter {
         let mut next = self.state.clone();
         let capacity = capacity(snapshot.head.cast_unsigned());
         let weight = next.open_weight + self.added;
-        if weight < capacity {
-            // Spreads the unwritten entries evenly over the weight that the open segment still takes.
-            let share = (next.unwritten * self.added).div_ceil(capacity - next.open_weight);
-            next.write_closed(snapshot, usize::try_from(share).unwrap_or(usize::MAX))?;
-            next.open_weight = weight;
-        } else {
+        let step = weight - next.weight_at_step;
+        next.open_weight = weight;
+        if weight >= capacity {
             next.rotate(snapshot)?;
+        } else if step >= capacity / MAX_STEPS {
+            // Spreads the unwritten entries evenly over the weight that the open segment still takes.
+            let share = (next.unwritten * step).div_ceil(capacity - next.weight_at_step);
+            next.write_closed(snapshot, usize::try_from(share).unwrap_or(usize::MAX))?;
+            next.weight_at_step = weight;
         }
         // Such a large commit would exceed the limits of the tail, and has many entries for each page anyway.
         if weight > 2 * capacity {
@@ -203,6 +210,7 @@ impl State {
         self.segments.closed = std::mem::take(&mut self.segments.open);
         self.unwritten = self.segments.closed.len() as u64;
         self.open_weight = 0;
+        self.weight_at_step = 0;
         Ok(())
     }
 

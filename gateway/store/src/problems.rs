@@ -41,7 +41,8 @@ impl ProblemSource for Store {
             return Some(problem.remedy("stop the gateway, and restore a backup or run", "repair"));
         }
         if self.on_disk.needs_restart() {
-            return Some(store_failing(NEEDS_RESTART));
+            let problem = Problem::new(ProblemCode::StoreFailing, "", NEEDS_RESTART);
+            return Some(problem.remedy("check the disk, restart the gateway, and run", "doctor"));
         }
         Some(match self.failing.cause()? {
             Cause::DiskFull => needs_space(

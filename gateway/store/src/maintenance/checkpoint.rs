@@ -118,6 +118,8 @@ impl Checkpointer {
             if error.is_disk_full() {
                 // The writer reports this and frees space.
                 tracing::debug!(%error, "cannot copy the write-ahead log into the database");
+            } else if self.on_disk.needs_restart() {
+                tracing::error!(%error, "checkpoint failed");
             } else {
                 tracing::error!(%error, "checkpoint failed; the write-ahead log keeps growing");
             }

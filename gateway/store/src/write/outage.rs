@@ -81,7 +81,7 @@ impl<'f> Outage<'f> {
             Cause::DiskFull => {
                 tracing::error!(%error, "disk full; events are refused until there is room");
             }
-            Cause::Failure => tracing::error!(%error, "events cannot be stored; retrying"),
+            Cause::Failure => tracing::error!(%error, "events cannot be stored"),
         }
         self.failing.set(Some(cause));
     }

@@ -4,6 +4,7 @@
 //! It first places the event as if it were new, from its way in and from the events that it refers to. If the
 //! gateway knows the event, its present audience then widens only as far as this way in has the authority.
 
+mod answers;
 mod deferral;
 mod following;
 mod widening;
@@ -11,7 +12,7 @@ mod widening;
 use nostr_gateway_protocol::{Event, Reason, TopicName, kinds};
 
 use super::{
-    Audience, LocalReason, Origin, Placement, Remark, Routing, SharingRule, Target, Viewer, WayOut,
+    Audience, LocalReason, Origin, Placement, Remark, Routing, SharingRule, Target, Viewer,
 };
 
 pub use deferral::{Awaited, DeferredSharing};
@@ -274,88 +275,6 @@ impl Placing<'_> {
                 Placement::new(Audience::Local(reason), Vec::new())
             }
         }
-    }
-
-    /// For an answer to private events: the topic that it goes to, if there is exactly one, and the remark.
-    fn as_answer(&self) -> Option<(Option<TopicName>, Option<Remark>)> {
-        let Self { event, way, related, routing, .. } = self;
-        let may_enter = match &way.target {
-            Target::Routed(rule) => rule.local != Some(LocalReason::Fetched),
-            Target::Topics(_) if self.names_private_topics() || self.is_deliberate() => {
-                return None;
-            }
-            Target::Topics(topics) => !topics.is_empty(),
-            // The answered event became private while sharing was deferred. The answer may enter that topic
-            // if its client is trusted, also wrote the answered event, or may use the topic.
-            Target::Released { is_trusted, .. } => {
-                related.present.as_ref().is_some_and(|present| {
-                    let writer = present.writer;
-                    let admits = |topic: &TopicName| {
-                        routing.private.admits_writer(topic, event.pubkey, writer)
-                    };
-                    let may_answer = |target: &Placement| {
-                        writer.is_some() && target.writer == writer
-                            || target.topics.iter().all(admits)
-                    };
-                    *is_trusted && writer.is_none() || related.answered.iter().all(may_answer)
-                })
-            }
-            Target::Found(_)
-            | Target::Marked(_)
-            | Target::Restored(_)
-            | Target::Shared(_)
-            | Target::Successor(_)
-            | Target::Approved(_) => {
-                return None;
-            }
-        };
-        if !self.may_follow_answered() {
-            return None;
-        }
-        let version = related
-            .newer
-            .iter()
-            .chain(&related.affected)
-            .find(|version| version.audience.is_private());
-        let targets = related.answered.iter().chain(version);
-        let targets = targets.filter(|target| makes_answers_private(target));
-        let mut topics = common_topics(targets.clone())?;
-        let may_use = |topic: &TopicName| {
-            let client = self.client().filter(|_| !way.target.is_decided());
-            routing.private.contains(topic)
-                && client.is_none_or(|viewer| viewer.may_read_topic(topic))
-        };
-        topics.retain(|topic| may_enter && may_use(topic));
-        Some(match topics.as_slice() {
-            [topic] => {
-                let is_usual =
-                    way.topics == topics && routing.private.way_out(topic) == WayOut::Replicas;
-                (Some(topic.clone()), (!is_usual).then(|| Remark::Answer(topic.clone())))
-            }
-            // A stranger gets the remark for an unknown event, so that it cannot tell a private one.
-            _ => {
-                let knows_all = self.client().is_none_or(Viewer::is_trusted)
-                    || targets.clone().all(|target| target.topics.iter().any(may_use));
-                if knows_all {
-                    (None, Some(Remark::NotShared))
-                } else if self.has_private_hint() {
-                    (None, Some(Remark::Awaits(Awaited::Target)))
-                } else {
-                    (None, None)
-                }
-            }
-        })
-    }
-
-    /// Whether the events that this one names can keep it private.
-    fn may_follow_answered(&self) -> bool {
-        let Self { event, way, related, routing, .. } = self;
-        way.origin.is_explicit()
-            && related.present.as_ref().is_none_or(|present| present.audience != Audience::Public)
-            && !self.is_request()
-            && !kinds::is_list_or_profile(event.kind)
-            && !kinds::is_confidential(event.kind)
-            && !routing.is_personal(event)
     }
 
     /// Places an event by the topics that were named or routed, and by those of the events that it affects.

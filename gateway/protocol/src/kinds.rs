@@ -39,6 +39,8 @@ pub const GIFT_WRAP: u16 = 1_059;
 pub const AUTH: u16 = 22_242;
 /// HTTP authentication (NIP-98), valid only for one request.
 pub const HTTP_AUTH: u16 = 27_235;
+/// A slot of a box with the mail of a private topic (`docs/spec/mailbox.md`).
+pub const MAIL: u16 = 34_869;
 
 /// A part of a topic's events. Gateways reconcile the parts one by one, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -214,7 +216,7 @@ pub fn barred_for_good(event: &Event) -> Option<&'static str> {
 fn barred_by_kind(event: &Event) -> Option<&'static str> {
     if is_authentication(event.kind) {
         Some("authentication events are not shared")
-    } else if is_confidential(event.kind) {
+    } else if is_confidential(event.kind) || event.kind == MAIL {
         Some("this kind is not sent to other gateways or relays")
     } else if event.kind == VANISH && !event.asks_all_relays_to_vanish() {
         Some("a request to vanish from a single relay is not shared (NIP-62)")

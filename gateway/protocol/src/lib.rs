@@ -78,6 +78,7 @@ crate::parsers! {
     relay_message: crate::fuzz::relay_message,
     search: crate::fuzz::search,
     invite: crate::private::fuzz::invite,
+    mail: crate::private::mailbox::fuzz::mail,
     member: crate::private::fuzz::member,
     saved_topic: crate::private::fuzz::saved_topic,
 }

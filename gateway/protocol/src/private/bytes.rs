@@ -67,6 +67,10 @@ impl<'a> Reader<'a> {
         TopicName::new(text).map_err(|_| Malformed)
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn end(self) -> Result<(), Malformed> {
         if self.0.is_empty() { Ok(()) } else { Err(Malformed) }
     }

@@ -129,6 +129,21 @@ pub(crate) fn room_key(endpoint_secret: &[u8; 32], name: &TopicName) -> Zeroizin
     )
 }
 
+/// Derives the secret of a member's mail key.
+pub(super) fn mail_key(topic: &Topic, endpoint_secret: &[u8; 32]) -> Zeroizing<[u8; 32]> {
+    Derivation::new(endpoint_secret).key("mail key", topic, 0)
+}
+
+/// Derives the key that signs the slots of a box. `secret` depends on the pair and the direction.
+pub(super) fn box_signing_key(topic: &Topic, secret: &[u8]) -> Zeroizing<[u8; 32]> {
+    Derivation::new(secret).key("box signing", topic, 0)
+}
+
+/// Derives the key that encrypts the slots of a box.
+pub(super) fn box_encryption_key(topic: &Topic, secret: &[u8]) -> Zeroizing<[u8; 32]> {
+    Derivation::new(secret).key("box encryption", topic, 0)
+}
+
 struct Derivation(Hkdf<Sha256>);
 
 impl Derivation {

@@ -174,7 +174,7 @@ impl Message {
 }
 
 impl Position {
-    fn write(&self, out: &mut Vec<u8>) {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.place.epoch.to_be_bytes());
         out.extend_from_slice(&self.place.revision.to_be_bytes());
         out.extend_from_slice(&self.hash.0);
@@ -183,7 +183,7 @@ impl Position {
         write_optional(self.admission.as_ref(), out);
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let place = RosterPosition { epoch: reader.u64()?, revision: reader.u32()? };
         let hash = RosterHash(reader.array()?);
         let count = usize::from(reader.u8()?);

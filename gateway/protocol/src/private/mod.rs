@@ -10,6 +10,7 @@
 //! - [`admin_key`] carries the admin's key from one of the admin's gateways to another.
 //! - [`epochs`] is the state of one topic at one member: a state machine without clock or network.
 //! - [`message`] has the messages that members exchange on a direct stream.
+//! - [`mailbox`] exchanges events through relays, for members that are never online together.
 
 pub mod admin_key;
 pub mod admission;
@@ -21,6 +22,7 @@ pub mod epochs;
 #[allow(clippy::unwrap_used, reason = "test code fails loudly")]
 pub mod fuzz;
 pub mod invite;
+pub mod mailbox;
 pub mod message;
 pub mod names;
 pub mod proof;

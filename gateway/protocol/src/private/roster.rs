@@ -202,6 +202,19 @@ pub struct UnverifiedRoster {
     pub signature: [u8; 64],
 }
 
+/// The header of a roster with its signature, which is not verified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SignedHeader {
+    pub header: Header,
+    pub signature: [u8; 64],
+}
+
+impl SignedHeader {
+    pub fn is_valid(&self, topic: &Topic) -> bool {
+        verify(&topic.admin, &self.header.canonical(topic), &self.signature).is_ok()
+    }
+}
+
 impl Roster {
     /// Signs a roster, and sets the header's `body`.
     pub fn sign(topic: &Topic, mut header: Header, body: Body, admin: &SigningKey) -> Self {
@@ -226,6 +239,10 @@ impl Roster {
 
     pub fn hash(&self) -> RosterHash {
         self.hash
+    }
+
+    pub(super) fn signed_header(&self) -> SignedHeader {
+        SignedHeader { header: self.header, signature: self.signature }
     }
 
     pub fn unverified(&self) -> UnverifiedRoster {

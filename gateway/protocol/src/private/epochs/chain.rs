@@ -79,7 +79,7 @@ impl Chain {
         own.last().map_or(self.head.header().issued_at, |(_, header)| header.issued_at)
     }
 
-    fn contains(&self, hash: RosterHash) -> bool {
+    pub fn contains(&self, hash: RosterHash) -> bool {
         self.place_of(hash).is_some()
     }
 

@@ -2,14 +2,14 @@
 //! ahead hands over the newer rosters and the secret of the newest epoch, and the other verifies them.
 
 use super::{
-    Chain, Epochs, Held, MAX_HELD, Output, Refusal, StepContext, chain::is_newer, epoch_id,
+    Chain, Epochs, Held, Input, MAX_HELD, Output, Refusal, StepContext, chain::is_newer, epoch_id,
     members::Source,
 };
 use crate::private::{
     MemberId,
     derive::{EpochSecret, commitment},
-    message::{Handover, Position},
-    roster::RosterHash,
+    message::{Handover, Message, Position},
+    roster::{Header, RosterHash},
 };
 
 impl Epochs {
@@ -26,29 +26,80 @@ impl Epochs {
         position: &Position,
         out: &mut Vec<Output>,
     ) -> bool {
-        let Some(own) = self.chain.as_ref().map(Chain::position) else { return false };
+        if self.chain.is_none() {
+            return false;
+        }
         let mut changed = false;
         if let Some(admission) = position.admission.filter(|one| one.member == peer) {
             changed = self.admit(admission, Source::Holder);
         }
-        let fresh = position.hash == RosterHash::NONE;
-        let remote = (position.place, position.hash);
-        let behind = !fresh && is_newer(remote, own);
-        if !self.is_member(peer) {
-            // A peer that is ahead may have become a member since our newest roster. It gets nothing from us,
-            // but may hand over to us.
-            if !behind {
-                out.push(Output::Refused(Refusal::NotMember(peer)));
-            }
-            return changed;
-        }
-        if fresh || is_newer(own, remote) {
-            out.push(self.hand_over(peer, position));
-        } else if !behind && !self.admissions.is_empty() {
-            let admissions = self.admissions.values().copied().collect();
-            out.push(Output::SendAdmissions { to: peer, admissions });
-        }
+        out.extend(self.answer(peer, position));
         changed
+    }
+
+    /// Returns what a peer at this position gets: a hand-over, admissions, or a refusal.
+    fn answer(&self, peer: MemberId, position: &Position) -> Option<Output> {
+        let own = self.chain.as_ref()?.position();
+        // A peer that is ahead may have become a member since our newest roster. It gets nothing from us, but
+        // may hand over to us.
+        if self.is_behind(position) {
+            return None;
+        }
+        if !self.is_member(peer) {
+            return Some(Output::Refused(Refusal::NotMember(peer)));
+        }
+        if position.hash == RosterHash::NONE || is_newer(own, (position.place, position.hash)) {
+            return Some(self.hand_over(peer, position));
+        }
+        if self.admissions.is_empty() {
+            return None;
+        }
+        let admissions = self.admissions.values().copied().collect();
+        Some(Output::SendAdmissions { to: peer, admissions })
+    }
+
+    /// Returns the message of a handshake for mail to a member. Without a position, it has all headers.
+    pub(in crate::private) fn message_for(
+        &self,
+        member: MemberId,
+        position: Option<&Position>,
+    ) -> Option<Message> {
+        let unknown = Position { hash: RosterHash::NONE, ..self.position() };
+        match self.answer(member, position.unwrap_or(&unknown))? {
+            Output::HandOver { handover, .. } => Some(Message::Handover(handover)),
+            Output::SendAdmissions { admissions, .. } => Some(Message::Admissions(admissions)),
+            _ => None,
+        }
+    }
+
+    /// Returns the input for a message in a member's mail. It may have been written for an earlier position.
+    pub(in crate::private) fn input_of_mail(
+        &self,
+        peer: MemberId,
+        message: Message,
+    ) -> Option<Input> {
+        match message {
+            Message::Handover(mut handover) => {
+                let headers = &mut handover.headers;
+                let is_known = |header: &&Header| self.has_roster(header.hash(&self.topic));
+                let known = headers.iter().take_while(is_known).count();
+                headers.drain(..known);
+                Some(Input::Received { peer, handover })
+            }
+            Message::Admissions(admissions) => Some(Input::Admissions { peer, admissions }),
+            _ => None,
+        }
+    }
+
+    /// Whether this header is that of a newer roster. Its signature is not checked.
+    pub(in crate::private) fn is_behind_header(&self, header: &Header) -> bool {
+        let remote = (header.place, header.hash(&self.topic));
+        self.chain.as_ref().is_none_or(|chain| is_newer(remote, chain.position()))
+    }
+
+    /// Whether this is the newest roster, or one before it.
+    pub(in crate::private) fn has_roster(&self, hash: RosterHash) -> bool {
+        self.chain.as_ref().is_some_and(|chain| chain.contains(hash))
     }
 
     /// Creates the hand-over for a member that is behind.

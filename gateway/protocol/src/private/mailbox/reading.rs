@@ -1,0 +1,129 @@
+//! Reads the boxes at this member's relays, and knows whether that is recent enough to act on.
+
+use super::{
+    Mailbox,
+    encoding::Encoded,
+    has_passed,
+    head::Head,
+    keys::{OpenedSlot, boxes_filter},
+    plan::OwnRelay,
+};
+use crate::{Event, Filter, PublicKey, private::MemberId};
+
+/// After the first answer, the other relays get this long. Otherwise a silent one would hold up all mail.
+pub(super) const READ_GRACE_S: u64 = 4;
+/// A write begins only if the heads were read this recently, because they may have a removal.
+pub(super) const MAX_READ_AGE_S: u64 = 15;
+/// The same at the moment of sending, after the connection and the relay's pace have taken their time.
+pub(super) const MAX_READ_AGE_AT_SEND_S: u64 = 60;
+/// Shorter than [`MAX_READ_AGE_S`], so that a long upload goes on without a break.
+pub(super) const READ_AGAIN_AFTER_S: u64 = 10;
+
+impl Mailbox {
+    pub(super) fn inbound_authors(&self) -> Vec<PublicKey> {
+        self.pairs.values().map(|pair| pair.inbound_keys.author()).collect()
+    }
+
+    /// What to subscribe to at a relay, if it is one of this member.
+    pub fn subscription(&self, relay: &str) -> Option<Filter> {
+        // Only new events matter, but relays differ in what a limit of 0 means.
+        let filter = Filter { limit: Some(1), ..boxes_filter(self.inbound_authors()) };
+        self.own_relays.contains_key(relay).then_some(filter)
+    }
+
+    /// Must follow each attempt to subscribe, because events before it were missed.
+    pub fn read_heads_again(&mut self, relay: &str) {
+        if let Some(own) = self.own_relays.get_mut(relay) {
+            own.read_at = None;
+        }
+    }
+
+    /// Takes an event of the subscription.
+    pub fn on_live_event(&mut self, relay: &str, event: &Event, now: u64) {
+        self.take_event(relay, event, now);
+        // The connection works, and would have brought other heads too.
+        if let Some(own) = self.own_relays.get_mut(relay).filter(|own| own.read_at.is_some()) {
+            own.read_at = Some(now);
+        }
+    }
+
+    pub(super) fn take_event(&mut self, relay: &str, event: &Event, now: u64) {
+        let opened = self.pairs.iter().find_map(|(member, pair)| {
+            let slot = pair.inbound_keys.open(event)?;
+            Some((pair.address(*member, relay, false), slot))
+        });
+        let Some((address, OpenedSlot { slot, content: Some(content), .. })) = opened else {
+            return;
+        };
+        if !self.is_needed(&address) {
+            return;
+        }
+        self.mark_used(&address);
+        if slot > 0 {
+            if let Some(pair) = self.pairs.get_mut(&address.member) {
+                pair.incoming.insert_piece(slot, content);
+            }
+        } else if let Ok(head) = Head::decode(&content) {
+            self.take_head(address.member, head, now);
+        }
+    }
+
+    fn take_head(&mut self, member: MemberId, head: Head, now: u64) {
+        let Some(pair) = self.pairs.get_mut(&member) else { return };
+        let collected_at = self.saved.progress.get(&member).map_or(0, |saved| saved.collected_at);
+        pair.is_heard = true;
+        pair.incoming.insert_head(head, collected_at, now);
+    }
+
+    /// The relays on this member's card.
+    pub(super) fn present_relays(&self) -> impl Iterator<Item = (&String, &OwnRelay)> + Clone {
+        self.own_relays.iter().filter(|(_, own)| !own.is_former)
+    }
+
+    /// Whether letters may be collected.
+    pub(super) fn has_read(&self, now: u64) -> bool {
+        self.has_read_within(u64::MAX, now)
+    }
+
+    /// Whether letters may be written: the heads were just read, and all are applied.
+    pub(super) fn is_informed(&self, max_age_s: u64, now: u64) -> bool {
+        self.has_read_within(max_age_s, now)
+            && self.pairs.values().all(|pair| !pair.has_unapplied_head())
+    }
+
+    /// Whether one relay has answered in this time, and each other one has too, fails, or has had its grace.
+    fn has_read_within(&self, max_age_s: u64, now: u64) -> bool {
+        let answered_at =
+            |own: &OwnRelay| own.read_at.filter(|at| !has_passed(max_age_s, *at, now));
+        let mut relays = self.present_relays().map(|(_, own)| own);
+        let Some(first_at) = relays.clone().filter_map(answered_at).min() else {
+            return self.own_relays.is_empty();
+        };
+        relays.all(|own| {
+            let is_slow =
+                own.asked_at.is_some_and(|at| has_passed(READ_GRACE_S, at.max(first_at), now));
+            answered_at(own).is_some() || own.backoff.is_failing(now) || is_slow
+        })
+    }
+
+    /// Whether none of this member's relays can be read. Then nothing is written either.
+    pub(super) fn is_cut_off(&self, now: u64) -> bool {
+        let mut relays = self.present_relays();
+        !self.own_relays.is_empty() && relays.all(|(_, own)| own.backoff.is_failing(now))
+    }
+
+    /// Whether pieces of a member's letter are missing that a relay may still return.
+    pub(super) fn awaits_pieces(&self, member: MemberId, now: u64) -> bool {
+        let missing = self.pairs.get(&member).map_or(0, |pair| pair.incoming.missing_slots().len());
+        missing > self.missing_pieces(member, now)
+    }
+
+    /// How many pieces of a member's letter are missing, once all relays were asked for them.
+    pub(super) fn missing_pieces(&self, member: MemberId, now: u64) -> usize {
+        let Some(pair) = self.pairs.get(&member) else { return 0 };
+        let mut relays = self.present_relays();
+        let has_asked_all =
+            relays.all(|(url, own)| pair.incoming.has_asked(url) || own.backoff.is_failing(now));
+        if has_asked_all { pair.incoming.missing_slots().len() } else { 0 }
+    }
+}

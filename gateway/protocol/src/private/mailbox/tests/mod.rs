@@ -1,0 +1,19 @@
+//! Single histories, with the members and relays of the simulator.
+
+mod consent;
+mod delivery;
+mod removal;
+
+use super::simulator::world::World;
+
+/// Lets these gateways visit one after the other.
+fn visits(world: &mut World, order: &[usize]) {
+    for at in order {
+        world.visit(*at);
+    }
+}
+
+/// How many events the relays were sent.
+fn writes(world: &World) -> usize {
+    world.relays.values().map(|relay| relay.received.len()).sum()
+}

@@ -25,6 +25,7 @@ use nostr_gateway_protocol::{
     hex,
     kinds::TopicPart,
     limits::Limits,
+    private::mailbox::LoggedEvent,
 };
 use parking_lot::{Mutex, MutexGuard};
 use secp256k1::{Keypair, Message, SECP256K1};
@@ -141,6 +142,14 @@ impl EventReader for MemoryLog {
     fn log_after(&self, seq: Seq, max: usize) -> BoxFuture<'_, Result<Vec<LogEntry>, StoreError>> {
         let after = self.entries().iter().filter(|e| e.seq > seq).take(max).cloned().collect();
         async { Ok(after) }.boxed()
+    }
+
+    fn topic_log(
+        &self,
+        _: TopicName,
+        _: usize,
+    ) -> BoxFuture<'_, Result<Vec<LoggedEvent>, StoreError>> {
+        unreachable!("these tests turn no mailbox on")
     }
 
     fn recent_log_after(&self, seq: Seq) -> Option<Vec<LogEntry>> {

@@ -59,6 +59,7 @@ pub mod joined_topics;
 mod kv;
 mod log_tail;
 mod lookup;
+pub mod mail_relays;
 pub mod metrics;
 pub mod moderation;
 pub mod neighbor_queries;

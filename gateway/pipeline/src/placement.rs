@@ -7,6 +7,7 @@
 mod answers;
 mod deferral;
 mod following;
+mod mail;
 mod widening;
 
 use nostr_gateway_protocol::{Event, Reason, TopicName, kinds};
@@ -115,6 +116,9 @@ pub(super) fn place(
     routing: &Routing,
     conceal_presence: bool,
 ) -> Result<Placed, Reason> {
+    if event.kind == kinds::MAIL {
+        return mail::place(way);
+    }
     let placing = Placing { event, way, related, plugins, routing };
     let (mut wanted, mut remark) = placing.as_new();
     if let Target::Routed(SharingRule { refusal_of_protected: Some(why), .. }) = way.target

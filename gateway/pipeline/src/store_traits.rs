@@ -8,7 +8,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{
     Event, EventId, Filter, PublicKey, TopicName, VerifiedEvent, hyperloglog::HyperLogLog,
-    kinds::TopicPart, references::Reference,
+    kinds::TopicPart, private::mailbox::LoggedEvent, references::Reference,
 };
 use tokio::sync::watch;
 
@@ -393,6 +393,13 @@ pub trait EventReader: Send + Sync + 'static {
         span: Span,
         max: usize,
     ) -> BoxFuture<'_, Result<TopicIds, StoreError>>;
+
+    /// The newest `max` stored events of a private topic, from one snapshot and in any order.
+    fn topic_log(
+        &self,
+        topic: TopicName,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<LoggedEvent>, StoreError>>;
 
     /// The given ids that were discarded from the topic, with their `created_at`.
     fn discarded_ids(

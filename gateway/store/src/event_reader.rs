@@ -11,7 +11,8 @@ use nostr_gateway_pipeline::{
     Viewer, budget::Class, context::ByReference,
 };
 use nostr_gateway_protocol::{
-    Event, EventId, Filter, TopicName, kinds::TopicPart, references::Reference,
+    Event, EventId, Filter, TopicName, kinds::TopicPart, private::mailbox::LoggedEvent,
+    references::Reference,
 };
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::Connection;
@@ -170,6 +171,16 @@ impl EventReader for Store {
         let private = self.is_private(&topic);
         self.query_on(&self.readers.comparisons, None, move |connection, _| {
             query::topic_ids(connection, &topic, private, part, span, max, false)
+        })
+    }
+
+    fn topic_log(
+        &self,
+        topic: TopicName,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<LoggedEvent>, StoreError>> {
+        self.query_on(&self.readers.comparisons, None, move |connection, _| {
+            query::topic_log(connection, &topic, max)
         })
     }
 

@@ -14,6 +14,7 @@ mod hidden_ids;
 mod log_pages;
 mod plugins;
 mod tags;
+mod topic_log;
 mod totals;
 mod updates;
 mod versions;

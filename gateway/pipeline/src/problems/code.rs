@@ -76,6 +76,8 @@ codes! {
     TopicPaused = "topic_paused", Serious;
     /// The members of a private topic refuse this gateway.
     TopicNotAccepted = "topic_not_accepted", Serious;
+    /// The mailbox of a private topic cannot read or write all its boxes.
+    MailboxFailing = "mailbox_failing", Serious;
     /// Guests, readers, sites or phones cannot read private topics until the operator confirms them.
     AccessUnconfirmed = "access_unconfirmed", Serious;
     /// Answers are not shared until a restored private topic has its history.
@@ -151,6 +153,7 @@ impl ProblemCode {
             | Self::StreamIncomplete
             | Self::InboxClosed
             | Self::TopicNotAccepted
+            | Self::MailboxFailing
             | Self::JobFailing => 20,
             Self::StreamRefused
             | Self::StreamStopped

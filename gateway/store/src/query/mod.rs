@@ -29,4 +29,4 @@ pub(super) use log::{PAGE_BYTES, RELEASED, SHOWN_AGAIN, TEXT, fetch, log_after, 
 pub(super) use lookup::topic_number;
 pub(super) use scan::scan;
 pub(super) use select::select;
-pub(super) use topic::topic_ids;
+pub(super) use topic::{topic_ids, topic_log};

@@ -1,7 +1,9 @@
-//! Lists the ids of one topic, for reconciliation with peers.
+//! Lists the ids of one topic, for reconciliation with peers and for mail.
+
+use std::collections::HashMap;
 
 use nostr_gateway_pipeline::{Span, StoreError, TopicIds};
-use nostr_gateway_protocol::{EventId, TopicName, kinds::TopicPart};
+use nostr_gateway_protocol::{EventId, TopicName, kinds::TopicPart, private::mailbox::LoggedEvent};
 use rusqlite::{Connection, Row, params};
 
 use super::lookup::topic_number;
@@ -25,6 +27,14 @@ pub(super) const SMALL: &str = "SELECT memberships.created_at, events.id \
 pub(super) const GONE: &str = "SELECT created_at, id FROM gone \
          WHERE topic = ?1 AND part = ?5 AND created_at BETWEEN ?2 AND ?3 AND cause < ?4 AND NOT wanted \
      ORDER BY created_at DESC";
+
+pub(super) const NEWEST: &str = "SELECT row, memberships.created_at, id, octet_length(json), memberships.part \
+         FROM memberships CROSS JOIN events ON events.row = memberships.event \
+         WHERE memberships.topic = ?1 ORDER BY memberships.created_at DESC LIMIT ?2";
+
+/// The events that were added to the topic after they were stored.
+pub(super) const ADDED: &str =
+    "SELECT event, seq FROM joins WHERE seq > ?2 AND topic = ?1 ORDER BY seq";
 
 /// A single second may have this many times `max` ids.
 const CROWDED: usize = 8;
@@ -71,6 +81,39 @@ pub(crate) fn topic_ids(
     }
     let ids = ids.into_iter().map(|(at, id)| (at.cast_unsigned(), id)).collect();
     Ok(TopicIds { ids, from: from.cast_unsigned() })
+}
+
+/// See [`nostr_gateway_pipeline::EventReader::topic_log`].
+pub(crate) fn topic_log(
+    connection: &Connection,
+    topic: &TopicName,
+    max: usize,
+) -> Result<Vec<LoggedEvent>, StoreError> {
+    let snapshot = connection.unchecked_transaction()?;
+    let Some(topic) = topic_number(&snapshot, topic)? else { return Ok(Vec::new()) };
+    let mut by_row = HashMap::new();
+    let mut newest = snapshot.prepare_cached(NEWEST)?;
+    let mut rows = newest.query(params![topic, max as i64])?;
+    while let Some(row) = rows.next()? {
+        let first_seq: i64 = row.get(0)?;
+        let event = LoggedEvent {
+            seq: first_seq.cast_unsigned(),
+            created_at: row.get::<_, i64>(1)?.cast_unsigned(),
+            id: EventId(row.get(2)?),
+            bytes: row.get::<_, u32>(3)? as usize,
+            is_request: row.get::<_, u8>(4)? == TopicPart::Requests.number(),
+        };
+        by_row.insert(first_seq, event);
+    }
+    let oldest_row = by_row.keys().min().copied().unwrap_or(i64::MAX);
+    let mut added = snapshot.prepare_cached(ADDED)?;
+    let mut rows = added.query(params![topic, oldest_row])?;
+    while let Some(row) = rows.next()? {
+        if let Some(event) = by_row.get_mut(&row.get(0)?) {
+            event.seq = row.get::<_, i64>(1)?.cast_unsigned();
+        }
+    }
+    Ok(by_row.into_values().collect())
 }
 
 /// Reads the newest `max` rows, in complete seconds, and returns the time from which on the result is

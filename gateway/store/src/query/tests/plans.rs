@@ -52,6 +52,8 @@ const STATEMENTS: &[(&str, &str)] = &[
     ("log: events", log::FIRSTS),
     ("log: later topics", log::JOINS),
     ("log: topics before", log::JOINED_BEFORE),
+    ("mail: newest events of a topic", part::NEWEST),
+    ("mail: events added to a topic", part::ADDED),
     ("plugins: events of an author", asked::OF_AUTHOR),
     ("plugins: events of an author and kind", asked::OF_AUTHOR_AND_KIND),
     ("plugins: events of a kind", asked::OF_KIND),

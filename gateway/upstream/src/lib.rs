@@ -19,7 +19,7 @@
 //!
 //! [`context`] brings the profiles, parents and answers of the notes.
 //! [`follow`] chooses the relays of a stream that follows people. [`one_time_sync`] uses the same intake, but
-//! saves no progress. All of them, and the owners' outbox, reach relays only through [`relays`].
+//! saves no progress. All of them, the owners' outbox and the [`MailConnector`] reach relays only through [`relays`].
 
 mod backfill;
 pub mod config;
@@ -28,6 +28,7 @@ mod egress_policy;
 pub mod follow;
 mod intake;
 mod key;
+mod mail;
 pub mod one_time_sync;
 mod problems;
 mod publish;
@@ -49,6 +50,7 @@ pub use egress_policy::EgressPolicy;
 pub use follow::{Exception, FollowStatus};
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
+pub use mail::MailConnector;
 pub use publish::{PublishState, StreamVerdict, outcomes as publish_outcomes};
 pub use relay_status::RelayState;
 pub use relays::{RelayClientOptions, Relays};

@@ -30,8 +30,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use latest_posts::LatestPosts;
-pub use relay_address::AddressRules;
 use relay_address::RelayAddress;
+pub use relay_address::{AddressRefusal, AddressRules};
 pub use status::{Exception, FollowStatus, NamedAuthors, VisitStatus};
 
 use super::{

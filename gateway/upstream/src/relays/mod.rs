@@ -45,8 +45,8 @@ pub use access::{Access, Purpose};
 #[cfg(any(test, fuzz_checks))]
 pub use client::fuzz;
 pub use client::{
-    NegError, NegSession, ProxyRules, RelayClientError, RelayClientOptions, RelayClientStats,
-    RemoteLimits, check_websocket, proxy_environment,
+    AUTH_DISABLED, NegError, NegSession, ProxyRules, RelayClientError, RelayClientOptions,
+    RelayClientStats, RemoteLimits, check_websocket, proxy_environment,
 };
 pub use connect::Unavailable;
 pub use connection::Connection;

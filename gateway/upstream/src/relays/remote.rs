@@ -117,7 +117,7 @@ impl RemoteRelay {
         }
     }
 
-    pub(super) fn network_changed(&self) {
+    pub(crate) fn network_changed(&self) {
         self.connections.network_changed();
         self.retry_now.send_replace(());
     }

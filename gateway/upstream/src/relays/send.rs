@@ -100,7 +100,38 @@ impl Connection {
             }
             Err(Withheld::Silently) => return SendResult::Withheld(Withholding::Plugin(None)),
         }
-        let ticket = Ticket { lane: Lane::Events, priority: *priority, guest_filters: 0 };
+        let last_check = async {
+            let barred = || WayOut::Relay.bars(event, unix_now()).map(Withholding::Barred);
+            Ok(look_up.await?.or_else(barred))
+        };
+        self.send_in_turn(event, *priority, last_check).await
+    }
+
+    /// Sends a slot of a mailbox. Plugins do not see it, because it has only ciphertext. It also goes to relays
+    /// without NIP-40, because it is blanked when it is no longer needed.
+    pub async fn send_mail(
+        &self,
+        event: &Arc<Event>,
+        is_wanted: impl Future<Output = Result<bool, StoreError>>,
+    ) -> SendResult {
+        let limits = RemoteLimits { expiration: true, ..self.announced().clone() };
+        if let Some((refusal, text)) = ruled_out(&limits, event) {
+            return SendResult::Refused { refusal, text };
+        }
+        if let Some(later) = self.admit(&event.id) {
+            return later;
+        }
+        let last_check = async { Ok((!is_wanted.await?).then_some(Withholding::Removed)) };
+        self.send_in_turn(event, Priority::Owner, last_check).await
+    }
+
+    async fn send_in_turn(
+        &self,
+        event: &Arc<Event>,
+        priority: Priority,
+        last_check: impl Future<Output = Result<Option<Withholding>, StoreError>>,
+    ) -> SendResult {
+        let ticket = Ticket { lane: Lane::Events, priority, guest_filters: 0 };
         if let Err(why) = self.wait_for_turn(ticket).await {
             return later(Delay::ConnectionLost, &why, Duration::ZERO);
         }
@@ -110,15 +141,11 @@ impl Connection {
         } else {
             (None, Some(self.link().sending.read().await))
         };
-        match look_up.await {
-            Ok(None) => {}
-            Ok(Some(withholding)) => return SendResult::Withheld(withholding),
-            Err(error) => return later(Delay::StoreFailed, &error, LOCAL_RETRY_DELAY),
+        match last_check.await {
+            Ok(None) => self.publish(event).await,
+            Ok(Some(withholding)) => SendResult::Withheld(withholding),
+            Err(error) => later(Delay::StoreFailed, &error, LOCAL_RETRY_DELAY),
         }
-        if let Some(why) = WayOut::Relay.bars(event, unix_now()) {
-            return SendResult::Withheld(Withholding::Barred(why));
-        }
-        self.publish(event).await
     }
 
     /// Whether the relay's NIP-11 document shows that it would refuse the event, which is then not sent.

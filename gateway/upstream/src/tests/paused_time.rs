@@ -105,6 +105,7 @@ impl<T: EventReader> EventReader for Instantaneous<T> {
         restricted(ids: Vec<EventId>) -> HashMap<EventId, Placement>;
         stored_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         topic_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
+        topic_log(topic: TopicName, max: usize) -> Vec<nostr_gateway_protocol::private::mailbox::LoggedEvent>;
         discarded_ids(topic: TopicName, ids: Vec<EventId>) -> Vec<(u64, EventId)>;
     }
 

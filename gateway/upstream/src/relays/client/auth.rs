@@ -13,6 +13,9 @@ use url::Url;
 
 use super::sanitize::sanitize;
 
+/// Explains a demand for authentication on a connection without a key.
+pub const AUTH_DISABLED: &str = "authentication is disabled: `auth`";
+
 /// Longer challenges are not answered.
 const MAX_CHALLENGE: usize = 1_024;
 /// How long to wait for an answer that may never come: the OK for the authentication, which older relays omit,
@@ -87,7 +90,7 @@ impl Auth {
         }
         Some(match &self.state {
             _ if !is_demand => refusal,
-            _ if self.keys.is_none() => format!("{refusal} (authentication is disabled: `auth`)"),
+            _ if self.keys.is_none() => format!("{refusal} ({AUTH_DISABLED})"),
             State::Refused(why) => format!("{refusal} (authentication was refused: {why})"),
             _ => format!("{refusal} (although the gateway has authenticated)"),
         })

@@ -52,6 +52,7 @@ use tokio::{
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 use tokio_util::sync::CancellationToken;
 
+pub use auth::AUTH_DISABLED;
 pub use connect::{Dialed, check_websocket};
 pub use error::{NegError, RelayClientError};
 pub use negentropy::NegSession;

@@ -42,6 +42,7 @@ impl ProblemSource for Gossip {
             }
             problems.extend(topic.state.private_topic().and_then(|topic| not_accepted(topic)));
         }
+        problems.extend(self.mailboxes().iter().filter_map(|mailbox| mailbox.problem()));
         known(problems)
     }
 }

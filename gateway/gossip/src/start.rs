@@ -28,7 +28,7 @@ use crate::{
         stack::StackHandle,
     },
     private,
-    private::PrivateTopicRegistry,
+    private::{MailServices, PrivateTopicRegistry},
     query,
     sync::{SyncContext, SyncContextConfig},
     topics::{
@@ -178,7 +178,9 @@ impl Gossip {
         }
         let local = (start.discovery.mdns)
             .then(|| discovery::mdns::start(stack.clone(), &start.discovery.mdns_service, &tasks));
+        let mail = Arc::new(MailServices::new(sync_context.clone(), stack.clone()));
         let launcher = TopicLauncher {
+            mail,
             stack: stack.clone(),
             connections,
             trust,

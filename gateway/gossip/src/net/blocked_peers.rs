@@ -22,8 +22,12 @@ impl BlockedPeers {
         Self { moderation, dropped_until: Mutex::default() }
     }
 
-    pub fn contains(&self, peer: PeerId, now: Instant) -> bool {
+    pub fn is_banned(&self, peer: PeerId) -> bool {
         self.moderation.bans_peer(&peer)
+    }
+
+    pub fn contains(&self, peer: PeerId, now: Instant) -> bool {
+        self.is_banned(peer)
             || self.dropped_until.lock().get(&peer).is_some_and(|until| now < *until)
     }
 

@@ -6,10 +6,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
 use nostr_gateway_pipeline::LogTail;
-use nostr_gateway_protocol::private::{
-    MemberId,
-    epochs::{Command, Input},
-};
+use nostr_gateway_protocol::private::epochs::{Command, Input};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::{mpsc, watch},
@@ -19,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::{
+    endpoint,
     epoch_sender::{self, PublishTarget},
     epoch_swarm::{EpochSwarm, SwarmContext},
     error::PrivateTopicError,
@@ -384,10 +382,6 @@ async fn start_handshakes(
 
 fn members(private_topic: &PrivateTopic) -> Vec<EndpointId> {
     private_topic.others().into_iter().filter_map(endpoint).collect()
-}
-
-fn endpoint(member: MemberId) -> Option<EndpointId> {
-    EndpointId::from_bytes(&member.0).ok()
 }
 
 fn newest_neighbors(swarms: &Swarms) -> Vec<EndpointId> {

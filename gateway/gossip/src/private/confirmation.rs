@@ -10,6 +10,7 @@ use nostr_gateway_pipeline::TopicProgress;
 use nostr_gateway_protocol::private::{
     MemberId,
     epochs::{EpochId, Output},
+    mailbox::Contact,
 };
 use nostr_gateway_sys::clock::unix_now;
 
@@ -61,7 +62,7 @@ impl PrivateTopic {
             Some(Pause::Unconfirmed)
         } else if !epochs.disputed().is_empty() {
             Some(Pause::Disputed)
-        } else if epochs.is_outdated() {
+        } else if epochs.is_outdated() || self.keep.details().mailbox.proves_newer_roster(&epochs) {
             Some(Pause::Outdated)
         } else if !self.is_recent() {
             Some(Pause::Expired)
@@ -115,6 +116,21 @@ impl PrivateTopic {
         Ok(())
     }
 
+    /// Records what a member's mail says about its roster. Unlike a handshake, it confirms no restore.
+    pub(super) fn record_contact(&self, Contact { member, at, epoch }: Contact) {
+        let seen_at = self.keep.seen().get(&member).copied().filter(|seen| *seen <= unix_now());
+        let is_latest = seen_at.is_none_or(|seen_at| seen_at <= at);
+        if is_latest {
+            self.mark_seen_at([member], at);
+        }
+        if let Some(epoch) = epoch {
+            let mut details = self.keep.details();
+            let known = details.epochs.entry(member.to_string()).or_default();
+            *known = if is_latest { epoch } else { epoch.max(*known) };
+        }
+        self.unsaved.notify_one();
+    }
+
     /// Records that this gateway has all events of a peer.
     pub fn record_reconciled(&self, peer: &EndpointId) {
         if !self.is_confirmed() || !self.is_member(member(peer)) {
@@ -146,6 +162,9 @@ impl PrivateTopic {
                 self.keep.details().is_catching_up = false;
             }
             self.disputes.lock().clear();
+            if let Some(mailbox) = self.mailbox() {
+                mailbox.confirm_roster();
+            }
             self.report_progress();
             self.changed.notify_one();
             self.save_details().await?;

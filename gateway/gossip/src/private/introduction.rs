@@ -1,5 +1,5 @@
 //! Exchanges what members know of the people in a topic: the authors that write from each gateway, its readers, and
-//! the names that the admin has given.
+//! the names that the admin has given. It also carries the cards and reports of the mailbox.
 //!
 //! The stream begins with a tag of its own, so earlier releases take it for an unknown topic.
 
@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use nostr_gateway_protocol::{
     PublicKey,
-    private::{MemberId, derive::introduction_key, message::Message, names::Names, proof::Role},
+    private::{
+        MemberId, derive::introduction_key, mailbox, message::Message, names::Names, proof::Role,
+    },
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -30,6 +32,8 @@ struct Introduction {
     /// `None` from earlier releases, and during a pause.
     #[serde(default)]
     readers: Option<Readers>,
+    #[serde(flatten)]
+    mail: mailbox::Introduction,
 }
 
 pub(super) async fn initiate(
@@ -57,8 +61,12 @@ pub(super) async fn exchange(
     if !topic.is_member(peer) {
         return Err(HandshakeError::Unknown);
     }
-    let local = serde_json::to_vec(&topic.introduction()).map_err(broken)?;
-    send.write_all(&local).await.map_err(broken)?;
+    let mailbox = topic.mailbox();
+    let mut local = topic.introduction();
+    if let Some(mailbox) = &mailbox {
+        local.mail = mailbox.introduce(peer).await;
+    }
+    send.write_all(&serde_json::to_vec(&local).map_err(broken)?).await.map_err(broken)?;
     send.finish().map_err(broken)?;
     let bytes = receive.read_to_end(MAX_BYTES).await.map_err(broken)?;
     let remote: Introduction =
@@ -69,6 +77,9 @@ pub(super) async fn exchange(
     topic.record_people(peer, remote.writers, remote.readers);
     topic.report_room();
     topic.take_names(remote.names);
+    if let Some(mailbox) = &mailbox {
+        mailbox.on_introduced(peer, &local.mail, &remote.mail);
+    }
     Ok(())
 }
 
@@ -82,7 +93,8 @@ impl PrivateTopic {
         let readers = Some(self.own_readers());
         let details = self.keep.details();
         let writers = details.writers.get(&self.me.to_string()).cloned().unwrap_or_default();
-        Introduction { writers, names: details.names.clone(), disputed, readers }
+        let names = details.names.clone();
+        Introduction { writers, names, disputed, readers, ..Introduction::default() }
     }
 
     /// Records which present members a peer knows as excluded, so that the admin can decide about them.

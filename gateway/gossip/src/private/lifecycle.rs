@@ -288,6 +288,9 @@ impl Membership {
         // The topic is left even if its secret cannot be deleted. Delete the secret first, because the
         // topic's tasks may take a while to stop.
         let forgotten = private_topic.keep().forget_secrets().await;
+        if let Some(mailbox) = private_topic.mailbox() {
+            mailbox.close().await;
+        }
         self.private_registry.remove(name);
         self.private.set_joined(name, false);
         if let Some(swarm) = self.registry.get(name) {

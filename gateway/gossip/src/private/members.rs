@@ -223,6 +223,6 @@ impl MemberView<'_> {
     }
 }
 
-fn short_id(member: MemberId) -> String {
+pub(super) fn short_id(member: MemberId) -> String {
     member.to_string()[..SHORT_ID_CHARS].to_owned()
 }

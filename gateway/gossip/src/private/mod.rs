@@ -12,6 +12,7 @@
 //! - `members.rs` lists the members. `introduction.rs` brings their `names.rs` and `readers.rs`.
 //! - `room.rs` records writers, and reports the people of the topic's room.
 //! - `removals.rs` withdraws what removed members have delivered, and `refusals.rs` notices our own removal.
+//! - `mailbox/` exchanges events and rosters through relays, with members that are offline.
 //! - `rotation.rs` asks plugins when to rotate a secret.
 //! - `epoch_swarm.rs` is the swarm of one epoch, and `epoch_sender.rs` sends events to the newest one.
 
@@ -25,6 +26,7 @@ mod handshake_queue;
 mod introduction;
 mod invite_records;
 mod lifecycle;
+mod mailbox;
 mod members;
 mod names;
 mod pending_introductions;
@@ -50,6 +52,7 @@ pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
 pub use handshake::{initiate, respond};
 pub use invite_records::InviteRecords;
+pub use mailbox::{MailReach, MailServices, MailboxError, MailboxStatus, TopicMailbox};
 pub use members::{MemberList, MemberStatus, OpenInvite, saved_members};
 pub use readers::Readers;
 pub use registry::PrivateTopicRegistry;
@@ -57,6 +60,10 @@ pub use restore::{PreviousTopics, after_restore, identity_of, keep_left_topics};
 pub use rotation::run;
 pub use state::{PrivateStatus, PrivateTopic};
 pub use stream::HandshakeError;
+
+fn endpoint(member: MemberId) -> Option<EndpointId> {
+    EndpointId::from_bytes(&member.0).ok()
+}
 
 pub fn member(endpoint: &EndpointId) -> MemberId {
     MemberId(*endpoint.as_bytes())

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use nostr_gateway_pipeline::{SavedPrivateTopic, Secret, SecretError, SecretStore, TopicStore};
 use nostr_gateway_protocol::{
     PublicKey, TopicName, hex,
-    private::{MemberId, Topic, epochs::Epochs, names::Names},
+    private::{MemberId, Topic, epochs::Epochs, mailbox::SavedMailbox, names::Names},
 };
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,7 @@ pub struct Details {
     pub names: Names,
     /// The names for the holders of invites, by the public keys of these.
     pub invited: BTreeMap<String, String>,
+    pub mailbox: SavedMailbox,
 }
 
 /// Saves one private topic.

@@ -50,6 +50,9 @@ impl PrivateTopic {
                 "events of a removed member wait for review; see `nostr-gateway review list`"
             );
             self.withdrawn.notify_one();
+            if let Some(mailbox) = self.mailbox() {
+                mailbox.fetch_again();
+            }
         }
         Ok(())
     }

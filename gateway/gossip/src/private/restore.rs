@@ -59,6 +59,7 @@ pub async fn after_restore(
             keep.name = in_backup.name.clone();
         }
         keep.secrets = secrets.clone();
+        keep.details().mailbox.forget_progress();
         keep.details().was_restored |= epochs.is_unconfirmed();
         keep.details().is_catching_up |= epochs.is_unconfirmed() || !aside.knows_ids;
         keep.save(&epochs, &epochs).await?;

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock, Weak},
 };
 
 use arc_swap::ArcSwap;
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify, oneshot, watch};
 
 use super::{
-    error::PrivateTopicError, persistence::TopicPersistence, refusals::Refusals,
+    TopicMailbox, error::PrivateTopicError, persistence::TopicPersistence, refusals::Refusals,
     removals::ChangeSource,
 };
 use crate::discovery::dht_record::RecordKeys;
@@ -51,6 +51,8 @@ pub struct PrivateTopic {
     /// For an admin: the members that each member says were excluded.
     pub(super) disputes: parking_lot::Mutex<BTreeMap<MemberId, BTreeSet<MemberId>>>,
     pub(super) refusals: parking_lot::Mutex<Refusals>,
+    /// Set once the topic's tasks run.
+    pub(super) mailbox: OnceLock<Weak<TopicMailbox>>,
     /// Tells the pipeline of a pause.
     pub(super) topics: PrivateTopics,
     /// An endpoint that knows the topic and is not a member. After a restore, it may have a newer roster.
@@ -124,6 +126,7 @@ impl PrivateTopic {
             met: Default::default(),
             disputes: Default::default(),
             refusals: Default::default(),
+            mailbox: OnceLock::new(),
             topics,
             caller: Default::default(),
             unsaved: Notify::new(),
@@ -361,13 +364,17 @@ impl PrivateTopic {
 
     /// Records that these members were seen now. Ignores other endpoints.
     pub fn mark_seen(&self, peers: impl IntoIterator<Item = MemberId>) {
+        self.mark_seen_at(peers, unix_now());
+    }
+
+    pub(super) fn mark_seen_at(&self, peers: impl IntoIterator<Item = MemberId>, at: u64) {
         let was_confirmed = self.is_confirmed();
         let epochs = self.epochs.load();
         let mut seen = self.keep.seen();
         seen.retain(|member, _| epochs.is_member(*member));
         for peer in peers {
             if epochs.is_member(peer) {
-                seen.insert(peer, unix_now());
+                seen.insert(peer, at);
             }
         }
         drop(seen);

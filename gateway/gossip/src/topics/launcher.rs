@@ -29,7 +29,9 @@ use crate::{
     },
     fetch::{AnnouncementFetcher, ConnectionPool, reputation::PeerReputation},
     net::{connection_tracker::ConnectionTracker, stack::StackHandle},
-    private::{InviteRecords, PrivateTopic, PrivateTopicActor, SwarmContext},
+    private::{
+        InviteRecords, MailServices, PrivateTopic, PrivateTopicActor, SwarmContext, TopicMailbox,
+    },
     sync::{SyncContext, TopicSync},
 };
 
@@ -59,6 +61,7 @@ pub struct TopicLauncher {
     pub reader: Arc<dyn EventReader>,
     pub metrics: Arc<Metrics>,
     pub budgets: Arc<ReceiveLimiter>,
+    pub mail: Arc<MailServices>,
     pub tasks: Tasks,
 }
 
@@ -226,6 +229,8 @@ impl TopicLauncher {
             };
             tasks.spawn("invite records", records.run(token()).instrument(span.clone()));
         }
+        let mailbox = TopicMailbox::new(&state, private_topic, self.me.clone(), &self.mail, &tasks);
+        tasks.spawn("mailbox", mailbox.run().instrument(span.clone()));
         tasks.spawn("private topic", actor.run(token()).instrument(span.clone()));
         tasks.spawn("fetch", fetcher.run(announcements, token()).instrument(span.clone()));
         tasks.spawn("sync", sync.run(calls, token()).instrument(span.clone()));

@@ -1,0 +1,211 @@
+//! Where the mail of a topic is, in the words that commands and the page show.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use nostr_gateway_pipeline::StoreError;
+use nostr_gateway_protocol::{
+    EventId,
+    private::{
+        MemberId,
+        mailbox::{MAX_MAILBOXES, MailState, Mailbox, MemberMail, RelayFailure},
+    },
+};
+use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::TopicMailbox;
+use crate::private::members::short_id;
+
+const DAY_S: u64 = 86_400;
+const SAFE: &str = "no mail is waiting here; it is safe to stop this gateway";
+
+/// The operator's names for peers, by their endpoint ids.
+type OwnNames = BTreeMap<String, String>;
+
+/// The mailbox of a topic at this gateway.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct MailboxStatus {
+    /// Empty if it is off.
+    pub relays: Vec<String>,
+    /// Those of them that cannot be read.
+    pub failures: Vec<RelayFailure>,
+    /// It does nothing, because too many other members have one.
+    pub is_over_limit: bool,
+    /// The other members that are known to have a mailbox, and the number of the rest.
+    pub members: Vec<MailReach>,
+    pub members_without: usize,
+    /// There are such members, they know of this mailbox, and nothing waits here for them.
+    pub is_safe_to_stop: bool,
+    /// That, or why not, as a sentence.
+    pub summary: String,
+}
+
+/// The mail for one member.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct MailReach {
+    pub id: String,
+    /// Its name, or the beginning of its id.
+    pub name: String,
+    #[serde(flatten)]
+    pub mail: MemberMail,
+    /// Like `at 2 of 2 relays`.
+    pub text: String,
+}
+
+impl MailboxStatus {
+    pub fn of(&self, id: &str) -> Option<&MailReach> {
+        self.members.iter().find(|reach| reach.id == id)
+    }
+
+    /// The members that have not collected all events.
+    pub fn uncollected(self) -> Vec<MailReach> {
+        self.members.into_iter().filter(|reach| reach.mail.events > 0).collect()
+    }
+
+    pub(super) fn waiting_mail(&self) -> impl Iterator<Item = &MemberMail> {
+        let mail = self.members.iter().map(|reach| &reach.mail);
+        mail.filter(|mail| mail.state == MailState::WaitingHere)
+    }
+}
+
+impl TopicMailbox {
+    /// # Errors
+    /// If the topic's events cannot be read.
+    pub async fn status(self: &Arc<Self>, names: &OwnNames) -> Result<MailboxStatus, StoreError> {
+        self.load_log().await?;
+        Ok(self.known_status(names))
+    }
+
+    /// The status without the events of the last moment.
+    pub(super) fn known_status(&self, names: &OwnNames) -> MailboxStatus {
+        // First, because a renewal that has just been made shows only in the mail.
+        let awaits_renewal = self.awaits_renewal();
+        let members = self.reaches(names, Mailbox::mail_for);
+        let mut status = self.with(|machine, _| MailboxStatus {
+            relays: machine.relays().to_vec(),
+            failures: machine.unread_relays(),
+            is_over_limit: machine.is_over_limit(),
+            members_without: self.topic.others().len().saturating_sub(members.len()),
+            members,
+            ..MailboxStatus::default()
+        });
+        let obstacle = self.obstacle(&status, awaits_renewal);
+        status.is_safe_to_stop = obstacle.is_none();
+        status.summary = obstacle.unwrap_or_else(|| SAFE.to_owned());
+        status
+    }
+
+    /// Why the operator cannot count on the mail to arrive without this gateway.
+    fn obstacle(&self, status: &MailboxStatus, awaits_renewal: bool) -> Option<String> {
+        let waits_for_room = |mail: &MemberMail| mail.is_full && mail.relays_with_mail > 0;
+        let text = if status.relays.is_empty() {
+            "the mailbox is off"
+        } else if status.is_over_limit {
+            &format!("no mail is exchanged, because {MAX_MAILBOXES} other members have a mailbox")
+        } else if status.members.is_empty() {
+            "no other member is known to have a mailbox, so notes still need a direct connection; a member must \
+             turn on its own, and then once be online together with this gateway"
+        } else if !self.with(|machine, _| machine.is_announced()) {
+            "no member is known to have heard of this mailbox, and none reads its mail before that; once be \
+             online together with one that has a mailbox"
+        } else if awaits_renewal {
+            "the list of members is about to be renewed; keep this gateway running for some seconds"
+        } else if status.waiting_mail().next().is_none() {
+            return None;
+        } else if self.topic.pause().is_some() {
+            "some mail is waiting here until the topic's pause ends"
+        } else if status.waiting_mail().all(waits_for_room) {
+            "some mail is waiting here for room in a full box; this gateway sends it when it runs after the \
+             member has collected"
+        } else {
+            "some mail is waiting here; keep this gateway running"
+        };
+        Some(text.to_owned())
+    }
+
+    /// The state of one event for each member that has a mailbox.
+    ///
+    /// # Errors
+    /// If the topic's events cannot be read.
+    pub async fn locate(
+        self: &Arc<Self>,
+        id: EventId,
+        names: &OwnNames,
+    ) -> Result<Vec<MailReach>, StoreError> {
+        self.load_log().await?;
+        Ok(self.reaches(names, |machine, member, now| machine.mail_of_event(member, &id, now)))
+    }
+
+    fn reaches(
+        &self,
+        names: &OwnNames,
+        mail_for: impl Fn(&Mailbox, MemberId, u64) -> MemberMail,
+    ) -> Vec<MailReach> {
+        self.with(|machine, context| {
+            let reach = |member: MemberId| {
+                let mail = mail_for(machine, member, context.now);
+                let mut parts = vec![place(&mail)];
+                if mail.state == MailState::AtRelays && !machine.is_announced() {
+                    parts.push("it may not have heard of this mailbox".to_owned());
+                }
+                parts.extend(remarks(&mail));
+                let name = self.name_of(member, names);
+                MailReach { id: member.to_string(), name, text: parts.join("; "), mail }
+            };
+            machine.partners().into_iter().map(reach).collect()
+        })
+    }
+
+    fn name_of(&self, member: MemberId, names: &OwnNames) -> String {
+        let id = member.to_string();
+        let by_admin = self.topic.keep.details().names.names.get(&id).cloned();
+        names.get(&id).cloned().or(by_admin).unwrap_or_else(|| short_id(member))
+    }
+}
+
+fn events(count: usize) -> String {
+    pluralize(count as u64, "event", "events")
+}
+
+fn place(mail: &MemberMail) -> String {
+    match mail.state {
+        MailState::NoMailbox => "no mailbox".to_owned(),
+        MailState::Collected => "collected".to_owned(),
+        MailState::Banned => "none, because this peer is banned".to_owned(),
+        MailState::NeedsConnection => "too large or too old for mail".to_owned(),
+        MailState::WaitingHere if mail.events_here < mail.events => {
+            format!("waiting here: {} of {}", mail.events_here, events(mail.events))
+        }
+        MailState::WaitingHere => "waiting here".to_owned(),
+        MailState::AtRelays => {
+            let left_s = mail.expires_at.unwrap_or(0).saturating_sub(unix_now());
+            let days = pluralize((left_s + DAY_S / 2) / DAY_S, "day", "days");
+            format!("at {} of {} relays, for up to {days}", mail.relays_with_mail, mail.relays)
+        }
+    }
+}
+
+fn remarks(mail: &MemberMail) -> Vec<String> {
+    let mut remarks = Vec::new();
+    if mail.state == MailState::WaitingHere && mail.is_connected {
+        remarks.push("it is connected, and gets events directly".to_owned());
+    } else if mail.state == MailState::WaitingHere && mail.is_full {
+        remarks.push("its box is full until it collects".to_owned());
+    }
+    remarks.extend(mail.failures.iter().map(|one| format!("{}: {}", one.relay, one.error)));
+    if mail.oversized_events > 0 {
+        remarks.push(format!("too large for mail: {}", events(mail.oversized_events)));
+    }
+    if mail.missing_pieces > 0 {
+        let pieces = pluralize(mail.missing_pieces as u64, "piece", "pieces");
+        remarks.push(format!("the mail from it lacks {pieces} until its next visit"));
+    }
+    if mail.is_postponed {
+        remarks.push(
+            "some mail from it cannot be stored yet, perhaps because of a wrong clock".to_owned(),
+        );
+    }
+    remarks
+}

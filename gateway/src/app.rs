@@ -80,7 +80,7 @@ impl App {
         self.restore_requests.backup().await
     }
 
-    /// Stops all parts, starting with those that receive events: clients, upstream relays, topics, the
+    /// Stops all parts, starting with those that receive events: clients, upstream relays, mail, topics, the
     /// pipeline, the store. Acknowledged events are then on disk, and those in flight have been answered.
     /// The data directory stays locked until the result is dropped.
     pub async fn stop(self) -> DataDir {
@@ -94,6 +94,7 @@ impl App {
         if !tasks_stopped || !streams_stopped {
             warn_stop_timeout("upstream streams");
         }
+        self.gossip.send_remaining_mail().await;
         self.gossip.shutdown().await;
         self.local.stop_pipeline().await;
         if !self.background.stop(STOP_STEP_TIMEOUT).await {

@@ -32,7 +32,7 @@ use crate::{
     store::NeighborQueries,
     subscriptions::Subscriptions,
     tasks::Tasks,
-    upstream::{Intake, StartStreams, StreamSetup, Streams},
+    upstream::{Intake, MailConnector, StartStreams, StreamSetup, Streams},
 };
 use servers::RelayServices;
 
@@ -65,6 +65,7 @@ impl App {
         let files = startup.start_files(&gossip).await?;
         let streams = startup.start_streams().await?;
         let owners = startup.start_owners(&gossip, &streams, &files).await?;
+        startup.start_mail(&gossip, &owners);
         let reload = startup.watch_config(sources, &gossip, &streams, &owners);
         let banner = startup.banner(&ports, &gossip)?;
 
@@ -323,6 +324,15 @@ impl<'a> Startup<'a> {
         )
         .await
         .context("cannot load the state of the owners")
+    }
+
+    fn start_mail(&self, gossip: &Gossip, owners: &OwnerService) {
+        gossip.use_mail_relays(Arc::new(MailConnector {
+            relays: self.local.relays.clone(),
+            options: self.local.client_options.clone(),
+            address_rules: owners.address_rules(),
+            tasks: self.background.clone(),
+        }));
     }
 
     fn watch_config(

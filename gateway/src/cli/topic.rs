@@ -66,6 +66,12 @@ pub enum TopicCommand {
     Remove(Printed<TopicRemove>),
     /// Resume a paused private topic, accepting the members that `topic members` shows
     Confirm(Printed<TopicConfirm>),
+    /// Let the notes of a private topic wait at relays, for members who are never online together
+    ///
+    /// With relays, it tries each and turns the mailbox on. Two are better than one. Without, it checks the relays and
+    /// says whether the gateway can be stopped. Relays cannot read the mail, but learn IP addresses, times, sizes, and
+    /// who exchanges mail with whom. Anyone who records it, and later steals a member's identity, can read it.
+    Mailbox(Printed<TopicMailbox>),
     /// Let a guest, or a web client on this machine, use a private topic, at once and after every restart
     ///
     /// It can then read the whole topic, and write to it. `status` shows the sites that ask for this.
@@ -110,6 +116,7 @@ pub fn run(command: TopicCommand, global: &GlobalArgs) -> Outcome {
         TopicCommand::Members(args) => args.run(global),
         TopicCommand::Remove(args) => args.run(global),
         TopicCommand::Confirm(args) => args.run(global),
+        TopicCommand::Mailbox(args) => args.run(global),
         TopicCommand::Allow(args) => args.run(global),
         TopicCommand::Disallow(args) => args.run(global),
         TopicCommand::Rotate(args) => args.run(global),

@@ -3,9 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    gossip::TopicError,
+    gossip::{MailboxError, TopicError},
     owners::OwnerError,
     pipeline::{StoreError, moderation::ChangeError},
+    protocol::private::mailbox::ConsentError,
     relay::ModeratorError,
     upstream::StreamError,
 };
@@ -91,6 +92,18 @@ impl From<ModeratorError> for CommandError {
             ModeratorError::Change(ChangeError::Store(_))
             | ModeratorError::NotRemoved(_)
             | ModeratorError::Store(_) => Self::failed(error),
+        }
+    }
+}
+
+impl From<MailboxError> for CommandError {
+    fn from(error: MailboxError) -> Self {
+        match error {
+            MailboxError::Topic(error) => error.into(),
+            MailboxError::Consent(ConsentError::Url(_) | ConsentError::RelayCount) => {
+                Self::invalid(error)
+            }
+            MailboxError::Consent(_) | MailboxError::Probe { .. } => Self::refused(error),
         }
     }
 }

@@ -25,7 +25,8 @@ section! {
         /// Relays to search for relay lists, in addition to the owner's write relays. They also get the
         /// relay lists that owners publish.
         discover: Vec<String> = Vec::new(), Texts(checks::upstream_url);
-        /// Also use relays with private and loopback addresses that relay lists name.
+        /// Also use relays with private and loopback addresses that relay lists, or the mailboxes of
+        /// other members, name.
         allow_private_relays: bool = false, Switch;
         /// Also use listed hidden services (`.onion`, `.i2p`), which need a proxy: see `upstream_proxy.url`.
         allow_onion_relays: bool = false, Switch;

@@ -23,7 +23,7 @@ mod waits;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -32,12 +32,13 @@ use crate::{
     protocol::{OwnUrls, PublicKey},
     store::Store,
     tasks::Tasks,
-    upstream::{Streams, one_time_sync::SyncServices},
+    upstream::{Streams, follow::AddressRules, one_time_sync::SyncServices},
 };
 use config::{InboxConfig, OutboxConfig};
 pub use inboxes::{INBOX_SECRETS, InboxStatus};
 pub use lists::{ListHistory, RestoredList};
 pub use problems::INBOXES;
+use relay_lists::address_rules;
 pub use report::{DeliveryStatus, EventLocation, OwnerStatus, SharingStatus, TopicReach};
 pub use waits::{WaitStatus, WaitingEvents};
 
@@ -75,6 +76,8 @@ pub struct OwnerService {
     inboxes: tokio::sync::Mutex<inboxes::Inboxes>,
     /// Wake the tasks for held events, deliveries and inboxes.
     clients_changed: Notify,
+    /// For relays that other people name. They follow the settings of the outbox.
+    address_rules: watch::Sender<AddressRules>,
     queue_changed: Notify,
     cards_changed: Notify,
     /// One permit, so that proofs of work take at most one core.
@@ -117,6 +120,7 @@ impl OwnerService {
     /// When the database or the secrets cannot be read.
     pub async fn start(setup: OwnerSetup, outbox: OutboxConfig) -> Result<Arc<Self>, OwnerError> {
         let service = Arc::new(Self {
+            address_rules: watch::Sender::new(address_rules(&setup, &outbox)),
             outbox: Mutex::new(Outbox::new(&setup, outbox)),
             clients: Mutex::new(clients::KnownClients::new(setup.store.client_facts().await?)),
             stats: Mutex::default(),
@@ -141,9 +145,14 @@ impl OwnerService {
         self.outbox.lock().clone()
     }
 
+    pub fn address_rules(&self) -> watch::Receiver<AddressRules> {
+        self.address_rules.subscribe()
+    }
+
     /// Applies changed settings.
     pub fn configure_outbox(self: &Arc<Self>, config: &OutboxConfig) {
         if self.outbox().config != *config {
+            self.address_rules.send_replace(address_rules(&self.setup, config));
             let new = Outbox::new(&self.setup, config.clone());
             std::mem::replace(&mut *self.outbox.lock(), new).token.cancel();
             self.start_outbox();

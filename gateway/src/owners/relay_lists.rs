@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::{OwnerService, config::OutboxConfig};
+use super::{OwnerService, OwnerSetup, config::OutboxConfig};
 use crate::{
     pipeline::{Origin, StoreError, Target},
     protocol::{Event, Filter, PublicKey, normal_url},
@@ -36,6 +36,14 @@ pub(super) fn discover_relays(config: &OutboxConfig) -> BTreeSet<String> {
     config.discover.iter().filter_map(|url| normal_url(url)).collect()
 }
 
+pub(super) fn address_rules(setup: &OwnerSetup, config: &OutboxConfig) -> AddressRules {
+    AddressRules {
+        private: config.allow_private_relays,
+        hidden: config.allow_onion_relays,
+        own: setup.own_urls.clone(),
+    }
+}
+
 /// Selects the lists of one kind of these authors.
 pub(super) fn lists_of(authors: BTreeSet<PublicKey>, kind: u16) -> Filter {
     Filter { authors: Some(Vec::from_iter(authors)), kinds: Some(vec![kind]), ..Filter::default() }
@@ -53,11 +61,7 @@ impl OwnerService {
     }
 
     pub(super) fn relays_in(&self, list: &Event, mark: &str) -> Vec<String> {
-        let rules = AddressRules {
-            private: self.outbox().config.allow_private_relays,
-            hidden: self.outbox().config.allow_onion_relays,
-            own: self.setup.own_urls.clone(),
-        };
+        let rules = self.address_rules.borrow();
         lists::relays_marked(list, mark, &rules).relays.iter().map(ToString::to_string).collect()
     }
 

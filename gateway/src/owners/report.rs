@@ -12,8 +12,9 @@ use super::{
 };
 use crate::{
     clock::unix_now,
+    gossip::MailReach,
     pipeline::{Audience, ClientApp, LocalReason, Remark, StoreError, files::named_by},
-    protocol::{EventId, PublicKey, TopicName},
+    protocol::{Event, EventId, PublicKey, TopicName},
     store::owners::{
         client_facts::ClientFact,
         deliveries::{Channel, Delivery, DeliveryState, Destination},
@@ -106,6 +107,9 @@ pub struct TopicReach {
     /// Why a private topic sends nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
+    /// For each member with a mailbox, if this gateway has one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mail: Vec<MailReach>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -200,6 +204,7 @@ impl OwnerService {
                     unknown,
                     files_lacking: 0,
                     paused: self.setup.routing.private.pause(name).map(str::to_owned),
+                    mail: Vec::new(),
                 }
             })
             .collect();
@@ -209,6 +214,9 @@ impl OwnerService {
                 topic.files_lacking =
                     self.setup.files.lacking_at_neighbors(&topic.name, &files).await;
             }
+        }
+        for topic in topics.iter_mut().filter(|topic| topic.private && !is_brief) {
+            topic.mail = self.mail_of(&stored.event, &topic.name).await?;
         }
         let remark = Remark::of(&stored.event, placement, &self.setup.routing.private, unix_now());
         // The end of its deferral would not share it.
@@ -254,6 +262,21 @@ impl OwnerService {
             topics,
             deliveries: deliveries.into_iter().map(describe).collect(),
         })
+    }
+
+    async fn mail_of(
+        &self,
+        event: &Event,
+        topic: &TopicName,
+    ) -> Result<Vec<MailReach>, StoreError> {
+        let is_sent = self.setup.routing.private.way_out(topic).bars(event, unix_now()).is_none();
+        let Some(mailbox) = self.setup.gossip.mailbox(topic).ok().filter(|_| is_sent) else {
+            return Ok(Vec::new());
+        };
+        let names = self.setup.store.peer_names().await?.into_iter();
+        mailbox
+            .locate(event.id, &names.map(|(peer, name)| (peer.to_string(), name)).collect())
+            .await
     }
 
     /// The lists of an owner that have lately lost many entries.

@@ -27,6 +27,7 @@ const FILES: &[(&str, &str)] = embedded![
     "format.js",
     "icon.svg",
     "keys.js",
+    "mailbox.js",
     "main.js",
     "members.js",
     "metadata.js",
@@ -89,7 +90,9 @@ mod tests {
             let is_served = file(&name).is_some() || name == "index.html";
             assert_eq!(is_served, !name.ends_with(".d.ts"), "{name}");
         }
-        let loaded_at_once = FILES.iter().filter(|(name, _)| *name != "metadata.js");
+        // For an attachment, and for the members of a private topic.
+        let on_demand = ["metadata.js", "members.js", "mailbox.js"];
+        let loaded_at_once = FILES.iter().filter(|(name, _)| !on_demand.contains(name));
         let bytes = DOCUMENT.len() + loaded_at_once.map(|(_, text)| text.len()).sum::<usize>();
         // With the headers of all responses, a first visit stays below 260 kB.
         assert!(bytes <= 240_000, "{bytes}");

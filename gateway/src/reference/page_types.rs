@@ -45,7 +45,7 @@ fn add_commands(replies: &mut Replies) {
         status::Status, status::Peers, problem::ProblemRetry, problem::ProblemDismiss,
         topic::TopicCreate, topic::TopicJoin, topic::TopicShow, topic::TopicLeave, topic::TopicLink,
         topic::TopicDiscover, topic::TopicInvite, topic::TopicMembers, topic::TopicRemove, topic::TopicRoom,
-        topic::TopicConfirm, topic::TopicAllow, topic::TopicDisallow, topic::TopicModerators,
+        topic::TopicConfirm, topic::TopicMailbox, topic::TopicAllow, topic::TopicDisallow, topic::TopicModerators,
         owner::OwnerList, owner::OwnerAdd, owner::OwnerRemove, owner::InboxOn, owner::InboxOff,
         owner::lists::Lists, owner::lists::RestoreList, owner::sharing::Where,
         phone::PhoneOn, phone::PhoneOff, phone::PhoneStatus,

@@ -8,8 +8,9 @@ use crate::{
     commands::{
         Audited, Command, CommandError, Context,
         events::event_id,
-        format::{escaped, joined},
+        format::{escaped, joined, plain},
     },
+    gossip::MailReach,
     owners::{DeliveryStatus, EventLocation, SharingStatus, TopicReach, WaitingEvents},
     page::Role,
     plural::pluralize,
@@ -62,7 +63,8 @@ impl Command for Where {
 
 fn destinations(event: &EventLocation) -> Vec<String> {
     let local = event.local.as_ref().map(|why| format!("only on this gateway: {}", why.text));
-    let topics = event.topics.iter().map(reach);
+    let topics =
+        event.topics.iter().flat_map(|topic| [reach(topic)].into_iter().chain(mail(topic)));
     let deliveries = event.deliveries.iter().map(delivery);
     let mut lines: Vec<_> = local.into_iter().chain(topics).chain(deliveries).collect();
     for StreamVerdict { name, url, not_sent, .. } in &event.streams {
@@ -79,11 +81,12 @@ fn destinations(event: &EventLocation) -> Vec<String> {
     lines
 }
 
-fn reach(
-    TopicReach { name, private, neighbors, received, unknown, files_lacking, paused }: &TopicReach,
-) -> String {
+fn reach(topic: &TopicReach) -> String {
+    let TopicReach { name, private, neighbors, received, unknown, files_lacking, paused, .. } =
+        topic;
     let mut state = match (paused, neighbors, unknown) {
         (Some(why), _, _) if *received == 0 => why.clone(),
+        (_, 0, _) if !topic.mail.is_empty() => "no neighbors now".to_owned(),
         (_, 0, _) => "no neighbors now; they get it when they connect".to_owned(),
         (_, _, 0) => format!("{received} of {neighbors} neighbors have it"),
         _ => format!("{received} of {neighbors} neighbors have it, {unknown} did not answer"),
@@ -92,6 +95,16 @@ fn reach(
         state += &format!(", but none has {files_lacking} of its files");
     }
     format!("{}topic {name}: {state}", if *private { "private " } else { "" })
+}
+
+fn mail(topic: &TopicReach) -> Vec<String> {
+    let line =
+        |reach: &MailReach| format!("mail for {}: {}", plain(&reach.name), escaped(&reach.text));
+    let mut lines = Vec::from_iter(topic.mail.iter().map(line));
+    if !lines.is_empty() && topic.files_lacking > 0 {
+        lines.push("mail carries no files; they wait for a direct connection".to_owned());
+    }
+    lines
 }
 
 fn delivery(DeliveryStatus { by, to, state, detail, .. }: &DeliveryStatus) -> String {

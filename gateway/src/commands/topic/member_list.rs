@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::mailbox;
 use crate::{
     commands::{
         Command, CommandError, Context,
         format::{ago, joined, plain, table},
         peer_names::PeerNames,
     },
-    gossip::{MemberList, MemberStatus, OpenInvite},
+    gossip::{MailboxStatus, MemberList, MemberStatus, OpenInvite},
     protocol::{PublicKey, TopicName},
 };
 
@@ -34,12 +35,15 @@ pub struct Members {
     /// After a removal: the files of the topic that are not here, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_files: Option<u64>,
+    #[serde(default)]
+    pub mailbox: MailboxStatus,
 }
 
 impl Members {
     pub async fn read(gateway: &Context, name: &TopicName) -> Result<Self, CommandError> {
         let membership = gateway.gossip()?.membership();
         let own_names = PeerNames {}.run(gateway).await?.names;
+        let mailbox = gateway.gossip()?.mailbox(name)?.status(&own_names).await?;
         let list = membership.members(name, &own_names)?;
         Ok(Self {
             name: name.clone(),
@@ -47,6 +51,7 @@ impl Members {
             guests: gateway.private.guests(name).iter().map(PublicKey::npub).collect(),
             ended_invites: Vec::new(),
             missing_files: None,
+            mailbox,
         })
     }
 
@@ -73,6 +78,7 @@ impl Members {
         gateway: &Context,
         removed: &[String],
     ) -> Result<Self, CommandError> {
+        gateway.gossip()?.mailbox(&self.name)?.flush().await;
         let mut after =
             Self::wait_for(gateway, &self.name, |list| list.removals.is_empty()).await?;
         if !removed.is_empty() {
@@ -110,6 +116,24 @@ impl Members {
             text += &format!(
                 "not yet known to have heard that {name} is removed, and may still send to it: {members}\n"
             );
+        }
+        if !self.list.removals.is_empty() {
+            text += &self.mailed_removals();
+        }
+        text
+    }
+
+    /// Says where the removal is for each member with a mailbox that has not collected it.
+    fn mailed_removals(&self) -> String {
+        let mut text = String::new();
+        for member in self.list.members.iter().filter(|member| !member.has_secret) {
+            let Some(reach) = self.mailbox.of(&member.id) else { continue };
+            let place = match reach.mail.relays_with_mail {
+                0 => "is waiting here".to_owned(),
+                count => format!("is at {count} of {} relays", reach.mail.relays),
+            };
+            text +=
+                &format!("{} has not collected the removal, which {place}\n", plain(&reach.name));
         }
         text
     }
@@ -159,6 +183,9 @@ impl Members {
         let mut text = table(&["NAME", "ID", "LAST SEEN", "SECRET", "WRITES FROM IT"], &rows);
         text.extend(self.guests.iter().map(|guest| format!("guest: {guest}\n")));
         text += &self.readers();
+        if !self.mailbox.relays.is_empty() {
+            text += &mailbox::text(&self.mailbox);
+        }
         if !list.open_invites.is_empty() {
             text += &format!("open invites: {}\n", describe_invites(&list.open_invites));
         }

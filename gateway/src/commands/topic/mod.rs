@@ -4,6 +4,7 @@ mod agreement;
 mod differences;
 mod files;
 mod join;
+mod mailbox;
 mod member_list;
 mod members;
 mod moderators;
@@ -22,6 +23,7 @@ use serde_json::json;
 
 pub use agreement::Comparisons;
 pub use join::{TopicCreate, TopicJoin};
+pub use mailbox::TopicMailbox;
 pub use members::{TopicConfirm, TopicMembers, TopicRemove};
 pub use moderators::{TopicModerators, all_moderators};
 pub use private::{
@@ -40,7 +42,7 @@ use super::{
 };
 use crate::{
     clock::unix_now,
-    gossip::{Directory, PrivateStatus, TopicError, TopicStatus},
+    gossip::{Directory, MailReach, PrivateStatus, TopicError, TopicStatus},
     page::Role,
     pipeline::EventReader,
     protocol::{PublicKey, TopicName, private::invite::is_meant_as_invite},
@@ -67,6 +69,7 @@ pub const ALL: &[Entry] = &[
     entry::<TopicMembers>("`name`"),
     entry::<TopicRemove>("`name`, `member`"),
     entry::<TopicConfirm>("`name` [`remove`, `keep`: lists of members, `share_answers`: true]"),
+    entry::<TopicMailbox>("`name` [`relays`: list of URLs, `off`: true]"),
     entry::<TopicImportAdmin>("`key` [`link`, `as`]"),
     entry::<TopicAllow>("`name`, `origin`"),
     entry::<TopicDisallow>("`name`, `origin`"),
@@ -237,6 +240,9 @@ pub struct Left {
     name: TopicName,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     revoked_guests: Vec<String>,
+    /// The members whose mail was withdrawn before they collected it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    uncollected: Vec<MailReach>,
 }
 
 impl Command for TopicLeave {
@@ -244,12 +250,13 @@ impl Command for TopicLeave {
     type Reply = Left;
 
     async fn run(&self, gateway: &Context) -> Result<Left, CommandError> {
+        let uncollected = mailbox::uncollected_mail(gateway, &self.name).await;
         gateway.gossip()?.membership().leave(&self.name, self.forget_admin_key).await?;
         let guests = gateway.private.guests(&self.name);
         let revoked = guests.into_iter().map(|key| private::revoke_guest(gateway, &self.name, key));
         let revoked = join_all(revoked).await.into_iter().map(|change| Ok(change?.origin));
         let revoked_guests = revoked.collect::<Result<_, CommandError>>()?;
-        Ok(Left { name: self.name.clone(), revoked_guests })
+        Ok(Left { name: self.name.clone(), revoked_guests, uncollected })
     }
 
     fn audit(&self, _: Option<&Left>) -> Audited {
@@ -260,9 +267,13 @@ impl Command for TopicLeave {
         Some(Role::Operator)
     }
 
-    fn text(&self, Left { name, revoked_guests }: &Left) -> String {
+    fn text(&self, Left { name, revoked_guests, uncollected }: &Left) -> String {
         let guests = revoked_guests.iter().map(|guest| format!("{guest} is no longer a guest\n"));
-        format!("left {name}\n{}", String::from_iter(guests))
+        format!(
+            "left {name}\n{}{}",
+            String::from_iter(guests),
+            mailbox::withdrawn_text(uncollected)
+        )
     }
 }
 

@@ -139,7 +139,7 @@ export function fileView({ hash, url = "", alt = "" }, link) {
 			fill(
 				element,
 				aside(
-					found ? `${messageOf(found)}. ` : "No member has delivered this file. ",
+					found ? `${messageOf(found)}. ` : "No member has delivered this file. Files wait for a direct connection. ",
 					button("Try again", () => show([]), { style: "link" }),
 					" ",
 					link,

@@ -2,6 +2,7 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { bech32, publicKey } from "./keys.js";
+import { mailboxCard } from "./mailbox.js";
 import { person, renameButton, shortKey } from "./people.js";
 import { address, unencrypted } from "./phone.js";
 import {
@@ -173,8 +174,10 @@ export function showMembers({ argument: name, refresh }, top, side) {
 			);
 		}),
 	);
+	const mailbox = mailboxCard(name, refresh);
 	side.append(
 		card("Members", list.element),
+		mailbox.element,
 		card(
 			"Guests",
 			guests.element,
@@ -192,6 +195,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 		pause.show(state);
 		refusal.show(state.not_accepted);
 		list.show(state);
+		mailbox.show(state.mailbox);
 		guests.show(state.guests.map(publicKey));
 	};
 }

@@ -45,12 +45,13 @@ export async function whereabouts(id) {
 	const places = { inbox: "Inbox of", outbox: "Relays of" };
 	const lines = [
 		...(local ? [`Only on this gateway: ${local.text}.`] : []),
-		...topics.map(({ name, neighbors, received, unknown }) => [
+		...topics.map(({ name, neighbors, received, unknown, mail }) => [
 			"Topic ",
 			topicLink(name),
 			neighbors
 				? `: at ${received} of ${plural(neighbors, "neighbor")}${unknown ? `; ${unknown} did not answer` : ""}.`
 				: ": no neighbors now. They get it when they connect.",
+			mail?.map((reach) => ` Mail for ${reach.name}: ${reach.text}.`),
 		]),
 		...deliveries.map(
 			({ by, to, state, detail }) => `${places[by] ?? "Relay"} ${to}: ${state}${detail ? ` (${detail})` : ""}.`,

@@ -39,9 +39,15 @@ function delivery({ topic, isPrivate }, id) {
 		if (!control.isConnected) return;
 		const found = await ownerCommand("where", { id }).catch(() => {});
 		const state = found?.topics.find(({ name }) => name === topic);
-		if (state?.received && !state.files_lacking) {
+		const mail = state?.mail ?? [];
+		if (state?.received && !state.files_lacking && mail.every((reach) => reach.state === "collected")) {
 			delivered.add([id]);
 			showDelivered();
+		} else if (mail.length > 0) {
+			const places = mail.map((reach) => `${reach.name}: ${reach.text.split(/[,;]/)[0]}`);
+			if (state?.files_lacking) places.push("files wait for a direct connection");
+			control.textContent = places.join(" · ");
+			if (mail.some((reach) => reach.state !== "collected")) schedule(delays);
 		} else {
 			// The rest is for the terminal.
 			let cause = state?.paused?.split(/[;:]/)[0] ?? (state?.neighbors === 0 && `no ${peer} online`);

@@ -17,6 +17,7 @@ declare namespace Reply {
 		"topic_remove": Members;
 		"topic_room": RoomDetails;
 		"topic_confirm": Members;
+		"topic_mailbox": MailboxReply;
 		"topic_allow": SiteChange;
 		"topic_disallow": SiteChange;
 		"topic_moderators": Moderators;
@@ -374,6 +375,7 @@ declare namespace Reply {
 	type Left = {
 		name: TopicName;
 		revoked_guests?: Array<string>;
+		uncollected?: Array<MailReach>;
 	};
 	type LimitsSummary = {
 		kv_bytes?: number | null;
@@ -417,6 +419,47 @@ declare namespace Reply {
 		entries: Array<LogEntry>;
 		totals: Record<string, number>;
 	};
+	type MailReach = {
+		events: number;
+		events_here: number;
+		expires_at: number | null;
+		failures: Array<RelayFailure>;
+		id: string;
+		is_connected: boolean;
+		is_full: boolean;
+		is_postponed: boolean;
+		missing_pieces: number;
+		name: string;
+		oversized_events: number;
+		relays: number;
+		relays_with_mail: number;
+		reported_at: number | null;
+		state: MailState;
+		text: string;
+	};
+	type MailState = "no_mailbox" | "waiting_here" | "at_relays" | "collected" | "needs_connection" | "banned";
+	type MailboxReply = {
+		failures: Array<RelayFailure>;
+		is_over_limit: boolean;
+		is_safe_to_stop: boolean;
+		members: Array<MailReach>;
+		members_without: number;
+		name: TopicName;
+		not_emptied: Array<RelayFailure>;
+		paused: string | null;
+		relays: Array<string>;
+		summary: string;
+		uncollected: Array<MailReach>;
+	};
+	type MailboxStatus = {
+		failures: Array<RelayFailure>;
+		is_over_limit: boolean;
+		is_safe_to_stop: boolean;
+		members: Array<MailReach>;
+		members_without: number;
+		relays: Array<string>;
+		summary: string;
+	};
 	type Member = {
 		id: string;
 		since: number | null;
@@ -441,6 +484,7 @@ declare namespace Reply {
 		guests: Array<string>;
 		is_admin: boolean;
 		is_admitted: boolean;
+		mailbox: MailboxStatus;
 		members: Array<MemberStatus>;
 		missing_files?: number | null;
 		name: TopicName;
@@ -640,7 +684,7 @@ declare namespace Reply {
 		since: number;
 		subject: string;
 	};
-	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
+	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
 	type PublicKey = string;
 	type PublishState = "sending" | "away" | "idle" | "slower" | "paused" | "waiting";
 	type PublishStatus = {
@@ -668,6 +712,10 @@ declare namespace Reply {
 		refusals: Array<SavedRefusal>;
 	};
 	type RefusingRule = "ban" | "limit" | "plugin" | "review";
+	type RelayFailure = {
+		error: string;
+		relay: string;
+	};
 	type RelayProbe = {
 		has_events: boolean | null;
 		name: string | null;
@@ -929,6 +977,7 @@ declare namespace Reply {
 	type TopicPhase = "starting" | "discovering" | "alone" | "disconnected" | "joined" | "syncing" | "rotating" | "failed";
 	type TopicReach = {
 		files_lacking: number;
+		mail?: Array<MailReach>;
 		name: TopicName;
 		neighbors: number;
 		paused?: string | null;

@@ -1,0 +1,147 @@
+//! The command `topic mailbox`.
+
+use clap::Args;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{member_list::Members, name};
+use crate::{
+    commands::{
+        Audited, Command, CommandError, Context,
+        format::{escaped, joined, plain},
+    },
+    gossip::{MailReach, MailboxStatus},
+    page::Role,
+    plural::pluralize,
+    protocol::{TopicName, private::mailbox::RelayFailure},
+};
+
+const DISCLOSURE: &str = "\
+Your relays and those of the other members cannot read the mail. They learn IP addresses, times, sizes, and who
+exchanges mail with whom. Anyone who records it, and later steals the identity of one of the two members, can read it,
+with deleted notes. Pictures and other files still need a direct connection. So does joining, and so does telling one
+member that this mailbox is on.
+";
+
+#[derive(Clone, Args, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TopicMailbox {
+    /// The private topic's name
+    #[arg(value_parser = name)]
+    name: TopicName,
+    /// Up to four relays at which the mail for this gateway waits. They replace the present ones
+    #[arg(value_name = "RELAY")]
+    #[serde(default)]
+    relays: Vec<String>,
+    /// Turn the mailbox off, and empty its boxes
+    #[arg(long, conflicts_with = "relays")]
+    #[serde(default)]
+    off: bool,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct MailboxReply {
+    name: TopicName,
+    #[serde(flatten)]
+    status: MailboxStatus,
+    /// Why the topic sends nothing.
+    paused: Option<String>,
+    /// After `off`: the relays at which mail may be left.
+    not_emptied: Vec<RelayFailure>,
+    /// After `off`: the members whose mail was withdrawn before they collected it.
+    uncollected: Vec<MailReach>,
+}
+
+impl Command for TopicMailbox {
+    const NAME: &str = "topic_mailbox";
+    type Reply = MailboxReply;
+
+    async fn run(&self, gateway: &Context) -> Result<MailboxReply, CommandError> {
+        let mailbox = gateway.gossip()?.mailbox(&self.name)?;
+        let mut not_emptied = Vec::new();
+        let mut uncollected = Vec::new();
+        match (self.off, self.relays.is_empty()) {
+            (true, false) => return Err(CommandError::invalid("`off` takes no relays")),
+            (true, true) => {
+                uncollected = uncollected_mail(gateway, &self.name).await;
+                not_emptied = mailbox.turn_off().await?;
+            }
+            (false, false) => mailbox.turn_on(&self.relays).await?,
+            (false, true) => mailbox.check().await,
+        }
+        let Members { name, mailbox: status, list, .. } =
+            Members::read(gateway, &self.name).await?;
+        Ok(MailboxReply { name, status, paused: list.paused, not_emptied, uncollected })
+    }
+
+    /// It names the relays only after they were checked, because a refused URL may have a password.
+    fn audit(&self, reply: Option<&MailboxReply>) -> Audited {
+        let relays = reply.map(|reply| &reply.status.relays);
+        let details = json!({ "name": self.name, "off": self.off, "relays": relays });
+        (self.off || !self.relays.is_empty()).then_some((Self::NAME, details))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
+
+    fn text(&self, reply: &MailboxReply) -> String {
+        let mut lines = text(&reply.status);
+        lines.extend(reply.paused.iter().map(|why| format!("{why}\n")));
+        lines += &withdrawn_text(&reply.uncollected);
+        for RelayFailure { relay, error } in &reply.not_emptied {
+            lines += &format!(
+                "warning: mail may be left at {relay} for up to 30 days, and members may go on writing there, \
+                 until you run this again: {}\n",
+                escaped(error)
+            );
+        }
+        if !self.relays.is_empty() {
+            lines += "\n";
+            lines += DISCLOSURE;
+        }
+        lines
+    }
+
+    fn advice(&self, reply: &MailboxReply) -> Option<String> {
+        let has_one_relay = !self.relays.is_empty() && reply.status.relays.len() == 1;
+        has_one_relay
+            .then(|| "one relay can lose mail or go down; it is safer to name two".to_owned())
+    }
+}
+
+/// The relays, the mail for each member, and whether the gateway can be stopped.
+pub(super) fn text(status: &MailboxStatus) -> String {
+    let mut lines = Vec::new();
+    if !status.relays.is_empty() {
+        lines.push(format!("mailbox at {}", joined(&status.relays)));
+    }
+    for RelayFailure { relay, error } in &status.failures {
+        lines.push(format!("cannot read {relay}: {}", escaped(error)));
+    }
+    for reach in &status.members {
+        lines.push(format!("mail for {}: {}", plain(&reach.name), escaped(&reach.text)));
+    }
+    if !status.members.is_empty() && status.members_without > 0 {
+        let members = pluralize(status.members_without as u64, "member has", "members have");
+        lines.push(format!("{members} no mailbox, and must be online together with another"));
+    }
+    lines.push(status.summary.clone());
+    lines.join("\n") + "\n"
+}
+
+/// The members that have not collected all events. None if that cannot be read, or the topic has no mailbox.
+pub(super) async fn uncollected_mail(gateway: &Context, name: &TopicName) -> Vec<MailReach> {
+    let members = Members::read(gateway, name).await;
+    members.map(|members| members.mailbox.uncollected()).unwrap_or_default()
+}
+
+pub(super) fn withdrawn_text(uncollected: &[MailReach]) -> String {
+    let warning = |reach: &MailReach| {
+        let events = pluralize(reach.mail.events as u64, "event", "events");
+        let name = plain(&reach.name);
+        format!("warning: {name} had not collected {events}, and gets no more mail from here\n")
+    };
+    uncollected.iter().map(warning).collect()
+}

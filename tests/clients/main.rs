@@ -156,7 +156,7 @@ const LIBRARIES: &[Library] = &[
     Library {
         name: "page-members",
         program: Program::Node("page-members.mjs"),
-        required: &[&["members and guests"]],
+        required: &[&["members and guests", "mailbox"]],
         configure: identity,
     },
     Library {

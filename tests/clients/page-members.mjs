@@ -1,11 +1,12 @@
-// A private topic on the page alone: create it, invite two, add a guest and remove a member.
+// A private topic on the page alone: create it, invite two, add a guest, remove a member, and use a mailbox.
 import assert from "node:assert/strict";
 import { npubEncode } from "nostr-tools/nip19";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
-import { Gateway, assertLayout, browser, checker, go, invite, press, sees, tab } from "./page-setup.mjs";
+import { Gateway, assertLayout, browser, checker, go, invite, note, press, sees, tab } from "./page-setup.mjs";
 
 const gateways = await Promise.all(["ada", "bob", "cy"].map((name) => new Gateway(name, `relay.phone_listen = "127.0.0.1:0"`).start()));
-const [ada, bob, cy] = await Promise.all(gateways.map(async (gateway) => tab(await browser.newContext(), await gateway.run("open", "--print"))));
+const open = async (gateway) => tab(await browser.newContext(), await gateway.run("open", "--print"), generateSecretKey());
+const [ada, bob, cy] = await Promise.all(gateways.map(open));
 const dialog = ada.getByRole("dialog");
 
 /** No terms of the protocol, and no endpoint id, whole or short. */
@@ -50,6 +51,34 @@ await checker(ada)("members and guests", async () => {
     await assertLayout(ada, "members");
     await press(ada, "Remove: guest");
     await ada.getByRole("button", { name: "Remove: guest" }).waitFor({ state: "detached" });
+});
+
+await checker(ada)("mailbox", async () => {
+    const relay = await new Gateway("relay").start();
+    await gateways[1].start();
+    await gateways[1].run("topic", "mailbox", "family", relay.url);
+    await press(ada, "Turn on: the mailbox");
+    await sees(dialog, /They learn IP addresses.*who exchanges mail with whom/);
+    await sees(dialog, /steals the identity/);
+    await dialog.getByLabel("Relays").fill("relay.example");
+    await press(dialog, "Try them and turn on");
+    await sees(dialog, /is not the URL of a relay/);
+    await dialog.getByLabel("Relays").fill(relay.url);
+    await press(dialog, "Try them and turn on");
+    await sees(ada, "Bob: collected");
+    await sees(ada, "Pictures and other files wait for a direct connection.");
+
+    await gateways[1].stop();
+    await ada.getByLabel("Your note").fill("See you on Sunday");
+    await press(ada, "Post");
+    await sees(note(ada, "Sunday"), "Bob: at 1 of 1 relays");
+    await sees(ada, "it is safe to stop this gateway");
+    await assertPlain(ada);
+    await assertLayout(ada, "mailbox");
+
+    await press(ada, "Turn off: the mailbox");
+    await press(dialog, "Turn off");
+    await ada.getByRole("button", { name: "Turn on: the mailbox" }).waitFor();
 });
 
 await browser.close();

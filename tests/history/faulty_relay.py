@@ -17,6 +17,10 @@ URL = f"ws://127.0.0.1:{PORT}"
 # A second one, which only private relay lists name.
 UNLISTED_PORT = 7601
 UNLISTED_URL = f"ws://127.0.0.1:{UNLISTED_PORT}"
+# A third one, for mailboxes.
+MAIL_PORT = 7602
+MAIL_URL = f"ws://127.0.0.1:{MAIL_PORT}"
+MAIL = 34869
 # As in strfry.
 MAX_EVENTS_PER_FILTER = 500
 FIELDS = {"ids": "id", "authors": "pubkey", "kinds": "kind"}
@@ -56,12 +60,13 @@ def matches(filter: Filter, event: Signed) -> bool:
 
 
 def removes(new: Signed, old: Signed) -> bool:
-    """Whether it is a newer profile or list, or deletes by id. Like many relays, this one ignores other requests."""
+    """Whether it is a newer profile, list or slot, or deletes by id. Like many relays, it ignores other requests."""
     if new["pubkey"] != old["pubkey"] or old["kind"] == DELETION:
         return False
     if new["kind"] == DELETION:
         return old["id"] in tag_values(new, "e")
-    return new["kind"] == old["kind"] and new["kind"] in (*PROFILES, FOLLOWS) and new["created_at"] > old["created_at"]
+    is_same = new["kind"] == old["kind"] and (new["kind"] != MAIL or tag_values(new, "d") == tag_values(old, "d"))
+    return is_same and new["kind"] in (*PROFILES, FOLLOWS, MAIL) and new["created_at"] > old["created_at"]
 
 
 class FaultyRelay(ThreadingHTTPServer):

@@ -15,6 +15,7 @@ def told(world: World) -> Iterator[tuple[str, str]]:
         ("the relay", list(world.tap.received)),
         ("the faulty relay", list(world.faulty.received)),
         ("the unlisted relay", list(world.unlisted.received)),
+        ("the mail relay", list(world.mail_relay.received)),
     ]:
         yield name, "\n".join(t for t in texts if not t.startswith('["EVENT"') or json.loads(t)[1]["id"] not in public)
 
@@ -154,8 +155,13 @@ def false_retirement(world: World) -> Iterator[Case]:
     return observed(world, "false_retirement")
 
 
+def lost_mail(world: World) -> Iterator[Case]:
+    """Notes and removals reach a member that is cut off, and the sender learns that they were collected."""
+    return observed(world, "lost_mail")
+
+
 ALWAYS = [told_id, told_key, told_admitted, told_hash, used_private_list]
 # These read what operations have recorded.
 RECORDED = [read_by_removed, read_other_topic, refused_holder, unpaused_admin, passed_on, unannounced_wait]
 RECORDED += [restored_grant, dropped_wait, unreviewed, unshared, still_hidden, crowded_out]
-RECORDED += [served_damage, false_retirement, wrong_room, wrong_link]
+RECORDED += [served_damage, false_retirement, wrong_room, wrong_link, lost_mail]

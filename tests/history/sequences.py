@@ -11,6 +11,7 @@ import community_operations as community
 import context_operations as context
 import faulty_operations as faulty
 import file_operations as files
+import mail_operations as mail
 import member_operations as members
 import operations as op
 import problem_operations as problems
@@ -187,10 +188,20 @@ def private_answers(world: World) -> None:
     do(world, server, answers.private_relay_list)
 
 
+def mailboxes(world: World) -> None:
+    """Notes and a removal by mail, with a restore in between."""
+    desktop, laptop, server, _, _ = world.gateways
+    do(world, laptop, mail.mailed_note)
+    do(world, desktop, mail.mailed_removal, op.restore)
+    # The friends need the rest of the sequence to list the problem.
+    do(world, server, mail.mailed_note)
+
+
 SEQUENCES: dict[str, Callable[[World], None]] = {
     "users": users,
     "faults": faults,
     "outbox": outbox,
     "removals": removals,
     "answers": private_answers,
+    "mailboxes": mailboxes,
 }

@@ -15,12 +15,21 @@ PORT = 7700
 class Tap(ThreadingTCPServer):
     daemon_threads = True
 
-    def __init__(self, target_port: int, log: Path):
-        super().__init__(("127.0.0.1", PORT), Handler)
-        self.url, self.target_port, self.log, self.lock = f"ws://127.0.0.1:{PORT}", target_port, log, Lock()
+    def __init__(self, target_port: int, log: Path, port: int = PORT):
+        super().__init__(("127.0.0.1", port), Handler)
+        self.url = f"ws://127.0.0.1:{port}"
+        self.target_port = target_port
+        self.log = log
+        self.lock = Lock()
         # The head of each HTTP request, and the text of each websocket message.
         self.received: list[str] = []
+        # In both directions.
+        self.bytes = 0
         Thread(target=self.serve_forever, daemon=True).start()
+
+    def count(self, chunk: bytes) -> None:
+        with self.lock:
+            self.bytes += len(chunk)
 
     def record(self, message: bytes) -> None:
         with self.lock, self.log.open("a") as file:
@@ -57,12 +66,14 @@ class Handler(StreamRequestHandler):
     def forward(self, size: int) -> bytes:
         if not (received := self.rfile.read(size)):
             raise ConnectionResetError
+        self.server.count(received)
         self.target.sendall(received)
         return received
 
     def forward_replies(self) -> None:
         with suppress(OSError):
             while received := self.target.recv(65536):
+                self.server.count(received)
                 self.request.sendall(received)
         with suppress(OSError):
             self.request.shutdown(socket.SHUT_RDWR)

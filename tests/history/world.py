@@ -6,7 +6,7 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Iterable, Optional, Sequence
 
-from faulty_relay import UNLISTED_PORT, FaultyRelay
+from faulty_relay import MAIL_PORT, UNLISTED_PORT, FaultyRelay
 from gateways import Gateway, Key, wait_until
 from model import DELETION, NOTE, PRIVATE_TOPIC, PROFILE, RELAY, SECOND_TOPIC, Event, Role, may_be_gone, obsoletes
 from reports import Observation, Reading, Resolution, StatusReport, WaitReport
@@ -66,6 +66,9 @@ class World:
         self.tap = Tap(self.relay.port, folder / "relay-tap.log")
         self.relay_url = f"{self.tap.url}/topic/{RELAY}"
         self.unlisted = FaultyRelay(folder / "unlisted-relay.log", UNLISTED_PORT)
+        self.mail_relay = FaultyRelay(folder / "mail-relay.log", MAIL_PORT)
+        # Whether the members keep their mailboxes on between the operations that need them.
+        self.keeps_mailboxes = False
         # The members of the second private topic. The first is its admin.
         self.club = [self.gateways[3], self.gateways[2]]
         self.bridge = self.gateways[2] if seed % 2 else self.admin

@@ -46,12 +46,18 @@ impl EventStore {
             (since, until)
         };
         let begin = (Reverse(until), EventId::all_zeros());
+        let mut addresses = HashSet::new();
+        let mut is_newest = |event: &Event| {
+            let address = event.coordinate().filter(|_| habits.replaces_versions);
+            address.is_none_or(|address| addresses.insert(address.into_owned()))
+        };
         let matching = self
             .order
             .range(begin..)
             .map(|(_, stored)| stored)
             .take_while(|stored| stored.event.created_at.as_secs() >= since)
             .filter(|stored| filter.match_event(&stored.event, MatchEventOptions::new()))
+            .filter(|stored| is_newest(&stored.event))
             .cloned();
         if habits.takes_oldest {
             let mut all: Vec<Arc<Stored>> = matching.collect();

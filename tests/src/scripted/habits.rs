@@ -12,6 +12,8 @@ pub const UNCLEAR_REFUSAL: &str = "blocked: no";
 pub struct Habits {
     /// Events of this kind count for `limit` and are listed by NIP-77, but are never sent.
     pub hidden_kind: Option<u16>,
+    /// Only the newest version of an addressable event is sent.
+    pub replaces_versions: bool,
     /// `since` and `until` are exclusive.
     pub has_exclusive_bounds: bool,
     /// `limit` selects the oldest events.

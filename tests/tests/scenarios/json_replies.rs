@@ -29,7 +29,7 @@ scan {} --count; retention --dry-run; {"command":"owner","request":{"action":"st
 topic sync town; {"command":"can_retire"}; topic join market; share $NOTE --topic market; topic leave market
 topic create club-$PASS --private; topic invite club-$PASS
 topic allow club-$PASS https://client.example; topic disallow club-$PASS https://client.example
-topic members club-$PASS; topic confirm club-$PASS
+topic members club-$PASS; topic mailbox club-$PASS; topic confirm club-$PASS
 topic rotate club-$PASS; topic leave club-$PASS --forget-admin-key; topic export-admin family
 topic import-admin $ADMIN; owner add $KEY; owner remove $KEY; lists restore follows
 inbox on $OWNER --address $INBOX; inbox off $OWNER; sync $RELAY --topic town

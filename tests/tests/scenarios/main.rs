@@ -48,6 +48,7 @@ mod json_log;
 mod json_replies;
 mod lifecycle;
 mod load_and_faults;
+mod mailbox;
 mod malformed_peers;
 mod management;
 mod metrics;

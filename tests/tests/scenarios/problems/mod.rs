@@ -53,6 +53,7 @@ table! {
     topics::a_guest_is_confirmed_on_a_new_machine => AccessUnconfirmed;
     topics::an_answer_gets_its_target_or_is_shared => TargetMissing, TargetMissing;
     topics::a_removed_gateway_leaves_the_topic => TopicNotAccepted;
+    topics::the_relay_of_a_mailbox_returns => MailboxFailing;
 
     files::own_files_get_room_and_a_damaged_one_is_uploaded_again => FilesOverQuota, FilesMissing;
     #[ignore = "needs faketime"]

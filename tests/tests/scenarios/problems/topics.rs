@@ -14,6 +14,7 @@ use super::support::{
 use crate::{
     GATEWAY,
     common::sharing::{builder, npub},
+    mailbox::{friends, start_relay},
     private_people::friend,
     private_topics::{self, becomes, home},
     removals::support::{admin, answer_to, move_to_new_machine, phone_reads, post},
@@ -155,4 +156,19 @@ pub async fn a_removed_gateway_leaves_the_topic() -> [Ended; 1] {
     assert_eq!(codes(&admin).await, []);
     run(&removed, "topic leave den").await;
     [refused.ends(&removed).await]
+}
+
+pub async fn the_relay_of_a_mailbox_returns() -> [Ended; 1] {
+    let mut relay = start_relay().await;
+    let (admin, [mut member]) = friends(["Bob"], &[relay.url()]).await;
+    member.interrupt().await;
+    relay.stop();
+    private_topics::publish(&admin, &private_topics::notes(1, "hello")).await;
+
+    let words = "no mail is collected or sent";
+    let mut failing = listed(&admin, ProblemCode::MailboxFailing, "den", words).await;
+    assert_eq!(failing.problem.severity, Severity::Serious);
+    relay.restart().await;
+    assert!(failing.run_command(&admin).await.contains("at 1 of 1 relays"));
+    [failing.ends(&admin).await]
 }

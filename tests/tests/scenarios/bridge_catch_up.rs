@@ -21,6 +21,8 @@ use crate::{
 
 /// Limit for events that are sent again on a second connection: the overlap, and those in flight.
 const OVERLAP: u64 = 1_200;
+/// The age of a history that a restart must not fetch again. Each connection reads the last six hours once more.
+const HISTORY_AGE_S: u64 = 7 * 3_600;
 
 /// Number of requested pages: REQs with `until`.
 fn pages(counts: &Counts) -> usize {
@@ -36,11 +38,12 @@ fn pages(counts: &Counts) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn paging_fetches_everything_and_resumes() {
     let now = events::now();
-    // One hour old, so that later events are outside the overlap.
-    let mut all = realistic_events(3_000, now - 3_600);
+    let history_end = now - HISTORY_AGE_S;
+    let mut all = realistic_events(3_000, history_end);
     // Nearly a full page within one second, not aligned with a page boundary.
     let keys = Keys::generate();
-    let crowd = |n: u64| events::event(&keys, 1, &format!("all at once {n}"), &[], now - 4_000);
+    let crowd =
+        |n: u64| events::event(&keys, 1, &format!("all at once {n}"), &[], history_end - 400);
     all.extend((0..45).map(crowd));
     let script = Script { max_limit: 50, ..Script::default() };
     let relay = ScriptedRelay::with_events(script, &all).await;
@@ -92,7 +95,7 @@ async fn paging_fetches_everything_and_resumes() {
 /// Kills the gateway during the backfill. It must resume without fetching everything again.
 #[tokio::test(flavor = "multi_thread")]
 async fn backfill_resumes_after_sigkill() {
-    let all = realistic_events(2_500, events::now() - 3_600);
+    let all = realistic_events(2_500, events::now() - HISTORY_AGE_S);
     // 50 pages take about fifteen seconds.
     let script = Script { max_limit: 50, delay: Duration::from_millis(300), ..Script::default() };
     let relay = ScriptedRelay::with_events(script, &all).await;

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use iroh::EndpointId;
 use nostr_gateway_pipeline::budget::{Meter, cost, weight};
-use nostr_gateway_protocol::{Event, TopicName};
+use nostr_gateway_protocol::{Event, EventId, TopicName};
 use tokio::time::Instant;
 
 use super::{
     measure::quantile,
     tests::{grown, large_count, note, say},
-    world::Node,
+    world::{Node, World},
 };
 use crate::peer_id;
 
@@ -35,17 +35,24 @@ impl Node {
     }
 }
 
-/// `SIM_NODES` sets the number of nodes.
-#[test]
-fn a_flood_costs_each_gateway_of_a_large_swarm_at_most_one_burst() {
+/// A swarm with budgets, after one gateway has flooded it and another has published a few honest events.
+struct Flooded {
+    world: World,
+    flooder: usize,
+    burst: u64,
+    flood: Vec<Event>,
+    honest: Vec<Event>,
+}
+
+fn flooded(count: usize) -> Flooded {
     const PER_DAY: u64 = 800_000;
     const FLOOD: u64 = 200;
-    let (started_at, count) = (std::time::Instant::now(), large_count());
     let mut world = grown(3, count, Duration::from_millis(20));
     let end = world.now + Duration::from_secs(180);
     assert!(world.run_until(end, |world| world.components() == 1));
-    let (flooder, publisher, now) = (count / 2, count / 3, world.instant());
-    let burst = Meter::new(PER_DAY, now).burst();
+    let flooder = count / 2;
+    let publisher = count / 3;
+    let now = world.instant();
     for node in &mut world.nodes {
         let (meter, topic) = (Meter::new(PER_DAY, now), TopicName::new("town").unwrap());
         node.budget = Some(Budget { meter, topic, carriers: BTreeSet::new() });
@@ -59,6 +66,24 @@ fn a_flood_costs_each_gateway_of_a_large_swarm_at_most_one_burst() {
         }
     }
     world.run(Duration::from_secs(10));
+    Flooded { world, flooder, burst: Meter::new(PER_DAY, now).burst(), flood, honest }
+}
+
+#[test]
+fn budgets_admit_the_same_events_in_each_run() {
+    let stored = || -> Vec<Vec<EventId>> {
+        let nodes = flooded(40).world.nodes;
+        nodes.into_iter().map(|node| node.events.into_keys().collect()).collect()
+    };
+    assert!(stored() == stored());
+}
+
+/// `SIM_NODES` sets the number of nodes.
+#[test]
+fn a_flood_costs_each_gateway_of_a_large_swarm_at_most_one_burst() {
+    let started_at = std::time::Instant::now();
+    let count = large_count();
+    let Flooded { world, flooder, burst, flood, honest } = flooded(count);
 
     let has = |node: &Node, event: &Event| node.events.contains_key(&event.id);
     let (mut stored, mut expected, mut arrived) = (Vec::<u64>::new(), 0, 0);

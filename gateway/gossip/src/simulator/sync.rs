@@ -91,7 +91,12 @@ impl World {
             found.extend(new);
             match next {
                 Some(next) => message = next,
-                None => return (found, round),
+                None => {
+                    // This also sorts. The library lists ids in the order of a hash table, and a budget
+                    // admits only the first ones.
+                    found.deduplicate();
+                    return (found, round);
+                }
             }
         }
         unreachable!("a reconciliation ends")

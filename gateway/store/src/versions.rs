@@ -53,6 +53,13 @@ pub(crate) fn covers(outer: &[String], version: &Placement) -> bool {
     !inner.is_empty() && inner.iter().all(|scope| outer.contains(scope))
 }
 
+/// Whether the author has given up the older version in favor of the newer one. That includes a public version that
+/// stays stored, because the newer one is a local copy from a relay.
+pub(crate) fn outdates(newer: &Placement, older: &Placement) -> bool {
+    let is_local = matches!(newer.audience, Audience::Local(why) if why != LocalReason::Waiting);
+    covers(&scopes(newer), older) || is_local && older.audience == Audience::Public
+}
+
 /// The versions of an address, newest first.
 fn select(
     connection: &Connection,

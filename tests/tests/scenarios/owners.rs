@@ -10,7 +10,11 @@ use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::json;
 
 use crate::{
-    common::sharing::{builder, npub},
+    common::{
+        plugins::fixture,
+        sharing::{builder, npub},
+    },
+    plugin_review::with_plugin,
     sharing::sorted_ids,
 };
 
@@ -85,6 +89,26 @@ async fn plugins_and_rate_limits_do_not_reject_an_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_plugin_cannot_hold_an_owners_note_but_its_failure_refuses_one() {
+    let (owner, other) = (Keys::generate(), Keys::generate());
+    // Generous time limits, because a timeout on a busy machine is a failure, too.
+    let limits = "[limits]\ntime_ms = 1000\n";
+    let builder = with_plugin(limits).set("plugins", "budget_ms", "5000");
+    fixture(&builder.data_dir().join("plugins"), "failing", limits);
+    let gateway = builder.start().await;
+    gateway.add_owner(&owner).await;
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+
+    let (accepted, text) = client.publish(&note(&other, "hold this")).await;
+    assert!(!accepted && text.starts_with("blocked: held for review"), "{text}");
+    let passed = note(&owner, "hold this");
+    client.publish_accepted(&passed).await;
+    let refusal = client.publish(&note(&owner, "panic")).await;
+    assert_eq!(refusal, (false, "error: plugin failing failed".to_owned()));
+    assert_eq!(sorted_ids(&mut client, json!({})).await, events::ids([&passed]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_size_limit_removes_newer_notes_before_an_owners_events_and_messages() {
     let (owner, other) = (Keys::generate(), Keys::generate());
     let gateway = builder("gateway")
@@ -119,6 +143,30 @@ fn follows(keys: &Keys, people: std::ops::Range<u64>, malformed: usize, at: u64)
         keys,
         &json!({"kind": 3, "pubkey": pubkey, "created_at": at, "tags": tags, "content": ""}),
     )
+}
+
+/// The wiped list is only a local copy here, so the full one stays stored beside it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follow_list_from_here_is_restored_after_a_wipe_at_a_relay() {
+    let owner = Keys::generate();
+    let wiped = follows(&owner, 0..0, 0, now());
+    let relay = ScriptedRelay::with_events(Script::default(), &[wiped]).await;
+    let gateway = builder("gateway").start().await;
+    gateway.command(&["owner", "add", &npub(&owner)]).await.assert_success();
+    let full = follows(&owner, 0..80, 0, now() - 60);
+    RawClient::connect(&gateway.url()).await.publish_accepted(&full).await;
+
+    let timeline_on =
+        ["timeline", "on", &npub(&owner), "--relay", &relay.url(), "--allow-private-relays"];
+    gateway.command(&timeline_on).await.assert_success();
+    gateway.log_line(REPLY_TIMEOUT, |line| line.contains("a list has shrunk")).await;
+    poll_until("the loss is listed", REPLY_TIMEOUT, async || {
+        let shown = gateway.command(&["lists"]).await.stdout;
+        shown.contains("follows shrank from 80 to 0 entries").then_some(())
+    })
+    .await;
+    let restored = gateway.command(&["lists", "restore", "follows"]).await.json();
+    assert_eq!(restored["tags"], events::value(&full)["tags"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -26,8 +26,8 @@ pub struct ListVersion {
     pub entries: u32,
 }
 
-/// Saves a version that a newer one replaces.
-pub(crate) fn save(connection: &Connection, old: &Event) -> rusqlite::Result<()> {
+/// Saves a version that a newer one replaces. Returns whether it was not saved before.
+pub(crate) fn save(connection: &Connection, old: &Event) -> rusqlite::Result<bool> {
     let (key, identifier, created_at) =
         (old.pubkey.0, old.identifier(), old.created_at.cast_signed());
     let added = connection
@@ -45,7 +45,7 @@ pub(crate) fn save(connection: &Connection, old: &Event) -> rusqlite::Result<()>
             &**old.json(),
         ))?;
     if added == 0 {
-        return Ok(());
+        return Ok(false);
     }
     connection.execute(
         "DELETE FROM list_versions WHERE version IN (SELECT version FROM (SELECT version, created_at, \
@@ -64,13 +64,13 @@ pub(crate) fn save(connection: &Connection, old: &Event) -> rusqlite::Result<()>
             [MAX_BYTES],
         )?;
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Saves the stored version that `new` replaces, and warns if the list has shrunk.
 pub(crate) fn replace(connection: &Connection, old: &Event, new: &Event) -> rusqlite::Result<()> {
     let (before, after) = (lists::entries(old), lists::entries(new));
-    if lists::has_shrunk(before, after) {
+    if save(connection, old)? && lists::has_shrunk(before, after) {
         tracing::warn!(
             owner = new.pubkey.npub(),
             kind = new.kind,
@@ -79,7 +79,7 @@ pub(crate) fn replace(connection: &Connection, old: &Event, new: &Event) -> rusq
             "a list has shrunk; `nostr-gateway lists` shows its previous versions"
         );
     }
-    save(connection, old)
+    Ok(())
 }
 
 /// Deletes the versions that a target of a deletion request names.

@@ -233,10 +233,13 @@ impl Writer<'_> {
         let supersedes = |version: &Version| {
             version.is_newer && versions::covers(&versions::scopes(&version.placement), placement)
         };
+        let outdates = |version: &Version| {
+            version.is_newer && versions::outdates(&version.placement, placement)
+        };
+        if stored.iter().any(outdates) && self.has_history(event, placement) {
+            list_versions::save(connection, event)?;
+        }
         if stored.iter().any(supersedes) {
-            if self.has_history(event, placement) {
-                list_versions::save(connection, event)?;
-            }
             self.record_discarded(connection, write, DiscardReason::Replaced)?;
             return Ok(WriteOutcome::Superseded);
         }
@@ -308,16 +311,18 @@ impl Writer<'_> {
     ) -> rusqlite::Result<bool> {
         let mut replaces_kept = false;
         for older in stored.iter().filter(|version| version.is_older) {
-            if !versions::covers(&versions::scopes(placement), &older.placement) {
-                versions::mark_older(connection, older.row)?;
-                continue;
-            }
-            if self.has_history(event, &older.placement) {
+            if versions::outdates(placement, &older.placement)
+                && self.has_history(event, &older.placement)
+            {
                 list_versions::replace(
                     connection,
                     &event_rows::read_event(connection, older.row)?,
                     event,
                 )?;
+            }
+            if !versions::covers(&versions::scopes(placement), &older.placement) {
+                versions::mark_older(connection, older.row)?;
+                continue;
             }
             replaces_kept |= accounts::of_row(connection, older.row)?.is_none();
             remove::remove_row(connection, &self.changed, older.row, DiscardReason::Replaced)?;

@@ -63,6 +63,20 @@ async fn an_auth_for_a_relay_on_the_phone_itself_is_refused() {
 }
 
 #[tokio::test]
+async fn a_removed_owner_gets_no_later_note() {
+    let (gateway, owner) = (start(0).await, Keys::generate());
+    gateway.command(&["topic", "create", "family", "--private"]).await.assert_success();
+    let url = format!("{}/topic/family", phone_on(&gateway, &owner).await);
+    let mut writer = RawClient::connect(&gateway.topic_url("family")).await;
+    let mut phone = connect(&url, &owner).await;
+    phone.req("live", &[json!({ "kinds": [1] })]).await;
+    gateway.command(&["owner", "remove", &owner.public_key().to_hex()]).await.assert_success();
+    writer.publish_accepted(&events::note(&Keys::generate(), "after the removal")).await;
+    let (messages, _) = phone.read_until_close().await;
+    assert!(!messages.concat().contains("after the removal"), "{messages:?}");
+}
+
+#[tokio::test]
 async fn a_site_that_is_disallowed_loses_its_connection() {
     let (gateway, owner, site) = (start(0).await, Keys::generate(), "https://client.example");
     gateway.command(&["topic", "create", "family", "--private"]).await.assert_success();
@@ -134,6 +148,8 @@ async fn the_port_stays_on_across_restarts_until_it_is_switched_off() {
     gateway.sigkill().await;
     let gateway = gateway.restart().await;
     assert_eq!(gateway.command(&["phone", "status", "--json"]).await.json()["on"], false);
+    let owners = gateway.command(&["owner", "list", "--json"]).await.json();
+    assert_eq!(owners["owners"][0]["pubkey"], owner.public_key().to_hex(), "{owners}");
 }
 
 /// Publishes a note from another host, before AUTH as Damus does.

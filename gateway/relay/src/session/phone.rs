@@ -24,8 +24,6 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_HELD_MESSAGES: usize = 500;
 /// Leaves time to confirm in a signer app.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between checks that the key is still an owner's.
-const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) const OWNERS_ONLY: &str = "this address serves only the owners of the gateway";
 const UNCONFIRMED: &str =
@@ -192,8 +190,10 @@ impl Session {
         // `topic disallow` closes the connections of a guest.
         let (owners, is_guest) = (self.relay.owners.clone(), self.viewer.load().is_visitor());
         let removed = async move {
+            let mut changes = owners.changes();
             while is_guest || owners.contains(&owner) {
-                sleep(OWNER_CHECK_INTERVAL).await;
+                // It cannot fail, because `owners` keeps the sender.
+                let _ = changes.changed().await;
             }
         };
         // The topic is left, or the site is disallowed; `serve` tells which.
@@ -207,10 +207,12 @@ impl Session {
         let token = shutdown.child_token();
         let mut serving = pin!(self.serve(&token));
         let cause = tokio::select! {
-            end = &mut serving => return end,
+            // Nothing more is served once a right has ended.
+            biased;
             () = removed => SessionEnd::NotOwner,
             () = left => SessionEnd::TopicLeft,
             () = off.cancelled() => SessionEnd::PhoneOff,
+            end = &mut serving => return end,
         };
         token.cancel();
         match serving.await {

@@ -287,6 +287,7 @@ impl<'a> Startup<'a> {
             metrics: metrics.clone(),
             tasks: upstreams.clone(),
         });
+        store.restart_backfills_if_limit_is_raised().await.context("cannot start the streams")?;
         streams.apply(&config.upstream).await.context("cannot start the streams")?;
         upstreams.spawn("streams", streams.clone().run(upstreams.token().clone()));
         Ok(streams)

@@ -6,7 +6,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     EventWriter, StoreError,
     budget::DiskPressure,
-    problems::{Problem, ProblemCode, ProblemSource, argument},
+    problems::{Problem, ProblemCode, ProblemSource, Resolution, argument},
 };
 use nostr_gateway_sys::plural::pluralize;
 
@@ -62,6 +62,7 @@ impl ProblemSource for Store {
                     "the disk is nearly full; events of peers, caches and web pages are refused";
                 problems.push(needs_space(ProblemCode::DiskLow, effect));
             }
+            problems.extend(self.size_limit_problem().await?);
             let downtimes = self.downtimes().await?;
             for queue in self.queue_use().await? {
                 if queue.is_full {
@@ -75,6 +76,22 @@ impl ProblemSource for Store {
                 }
             }
             Ok(problems)
+        }
+        .boxed()
+    }
+
+    fn resolve<'a>(
+        &'a self,
+        problem: &'a Problem,
+        resolution: Resolution,
+    ) -> BoxFuture<'a, Result<bool, StoreError>> {
+        async move {
+            let applies =
+                problem.code == ProblemCode::SizeLimitReached && resolution == Resolution::Dismiss;
+            if applies {
+                self.accept_size_limit().await?;
+            }
+            Ok(applies)
         }
         .boxed()
     }

@@ -54,6 +54,8 @@ codes! {
     DuplicateIdentity = "duplicate_identity", Serious;
     /// Events of peers are refused to save the remaining space.
     DiskLow = "disk_low", Serious;
+    /// `storage.max_bytes` removes kept events.
+    SizeLimitReached = "size_limit_reached", Serious;
     /// The clock differs from that of a server.
     ClockWrong = "clock_wrong", Serious;
     /// No server can be reached. It replaces the problems that follow from that.

@@ -15,6 +15,7 @@ mod retries;
 mod rule;
 mod selection;
 mod size;
+mod size_losses;
 mod spared;
 mod stored_class;
 #[cfg(test)]

@@ -46,6 +46,8 @@ pub(super) struct SizeLimit {
     tombstones_since: u64,
     /// Events were evicted without a cutoff: hidden ones, or strangers' by arrival.
     has_evicted: bool,
+    /// What cannot be removed needs more than the limit.
+    is_exceeded: bool,
 }
 
 /// The cutoffs that survive a restart.
@@ -58,12 +60,16 @@ struct Cutoffs {
 }
 
 /// Names in the table `state`.
-const ORDINARY: &str = "size_cutoff";
-const EXEMPT_KINDS: &str = "size_cutoff_exempt";
+pub(super) const ORDINARY: &str = "size_cutoff";
+pub(super) const EXEMPT_KINDS: &str = "size_cutoff_exempt";
 const STREAMS: &str = "size_cutoff_streams";
 const TOMBSTONES: &str = "size_cutoff_tombstones";
 /// The limit that has caused the cutoffs. Version 0.1.0 did not save it.
-const LIMIT: &str = "size_limit";
+pub(super) const LIMIT: &str = "size_limit";
+/// The limit that has last removed anything, with or without a cutoff.
+pub(super) const LIMIT_OF_REMOVALS: &str = "size_limit_of_removals";
+/// The limit that cannot be met; 0 if there is none.
+pub(super) const EXCEEDED_LIMIT: &str = "size_limit_exceeded";
 
 impl SizeLimit {
     /// Loads the cutoffs of the last run.
@@ -74,6 +80,7 @@ impl SizeLimit {
                 .optional()?;
             Ok(value.unwrap_or(0).unsigned_abs())
         };
+        let is_exceeded = read(EXCEEDED_LIMIT)? == max_bytes;
         let is_raised = match read(LIMIT)? {
             0 => leaves_room(vacuum::file_size(connection)?.used(), max_bytes),
             saved => saved < max_bytes,
@@ -95,6 +102,7 @@ impl SizeLimit {
             exempt: rule(EXEMPT.to_vec(), EXEMPT_KINDS)?,
             tombstones_since: read(TOMBSTONES)?,
             has_evicted: false,
+            is_exceeded,
         })
     }
 
@@ -140,6 +148,7 @@ impl Maintenance {
         let before = limit.cutoffs();
         let mut hidden = CLASSES.map(HiddenPass::new);
         let (mut removed, mut has_room) = (0, false);
+        let mut is_exceeded = false;
         // The search index shrinks later and keeps its file size, so assume that it shrinks in proportion.
         let search_before = search_bytes(&self.data_dir);
         let database_before = vacuum::file_size(&self.database)?.used().max(1);
@@ -155,13 +164,22 @@ impl Maintenance {
             let step = self.evict_step(limit, &mut hidden, used - limit.max_bytes)?;
             removed += step;
             if step == 0 {
+                is_exceeded = true;
+                break;
+            }
+        }
+        if is_exceeded != limit.is_exceeded {
+            if is_exceeded {
                 tracing::warn!(
-                    used,
                     max = limit.max_bytes,
                     "the database exceeds storage.max_bytes, and nothing more can be removed"
                 );
-                break;
             }
+            self.save_numbers(vec![(
+                EXCEEDED_LIMIT,
+                if is_exceeded { limit.max_bytes } else { 0 },
+            )])?;
+            limit.is_exceeded = is_exceeded;
         }
         let has_lower_cutoffs = has_room
             && (limit.ordinary.entry.lift_lower()
@@ -179,6 +197,7 @@ impl Maintenance {
             self.save_cutoffs(limit)?;
         }
         if removed > 0 {
+            self.save_numbers(vec![(LIMIT_OF_REMOVALS, limit.max_bytes)])?;
             tracing::info!(rows = removed, cause = "size", "removed by retention");
         }
         Ok(())
@@ -191,17 +210,15 @@ impl Maintenance {
         hidden: &mut [HiddenPass; 4],
         over: u64,
     ) -> Result<u64, StoreError> {
-        let chunk = Total { events: CHUNK as u64, ..Total::ALL };
         let max_bytes = limit.max_bytes;
         // Also limits the bytes, because a whole chunk of large events would free far too much. With its
         // indexes, an event takes about twice the size of its JSON.
-        let small_step = Total { bytes: (over / 2).max(max_bytes / 100), ..chunk };
+        let step = Total { events: CHUNK as u64, bytes: (over / 2).max(max_bytes / 100) };
         let remove = |rule: &Rule, class| {
-            let step = if class < Class::Kept { small_step } else { chunk };
             remove_oldest(self, rule, class, u64::MAX, step).map(|total| total.events)
         };
         let mut remove_hidden = |limit: &mut SizeLimit, class: Class| {
-            let events = hidden[class as usize].remove(self, &limit.ordinary, small_step)?.events;
+            let events = hidden[class as usize].remove(self, &limit.ordinary, step)?.events;
             limit.has_evicted |= events > 0;
             Ok::<_, StoreError>(events)
         };
@@ -276,17 +293,20 @@ impl Maintenance {
 
     fn save_cutoffs(&self, limit: &SizeLimit) -> Result<(), StoreError> {
         let Cutoffs { ordinary, exempt, tombstones, streams } = limit.cutoffs();
-        let max_bytes = limit.max_bytes;
+        self.save_numbers(vec![
+            (ORDINARY, ordinary),
+            (EXEMPT_KINDS, exempt),
+            (TOMBSTONES, tombstones),
+            (STREAMS, streams),
+            (LIMIT, limit.max_bytes),
+        ])
+    }
+
+    fn save_numbers(&self, numbers: Vec<(&'static str, u64)>) -> Result<(), StoreError> {
         let save = move |connection: &Connection, _: &ChangeTracker| {
             let mut insert = connection
                 .prepare_cached("INSERT OR REPLACE INTO state (name, value) VALUES (?1, ?2)")?;
-            for (name, value) in [
-                (ORDINARY, ordinary),
-                (EXEMPT_KINDS, exempt),
-                (TOMBSTONES, tombstones),
-                (STREAMS, streams),
-                (LIMIT, max_bytes),
-            ] {
+            for (name, value) in &numbers {
                 insert.execute(params![name, value.cast_signed()])?;
             }
             Ok(0)

@@ -259,6 +259,19 @@ async fn the_database_stays_below_its_maximum_size() {
     bench.store.close().await;
 }
 
+#[tokio::test]
+async fn the_size_limit_removes_only_the_excess_of_large_events() {
+    let storage = StorageConfig { max_bytes: 4 << 20, search: false, ..Default::default() };
+    let mut bench = Bench::new(storage, &[]).await;
+    let text = "x".repeat(100_000);
+    let note = |n: u64| Author::new(1).verified(1_700_000_000 + n, 1, &[], &text);
+    bench.write((0..50).map(note).collect()).await;
+    bench.round().await;
+    let held = bench.held().await.len();
+    assert!((30..42).contains(&held), "{held}");
+    bench.store.close().await;
+}
+
 /// Profiles, lists and requests are exempt from other rules, but not from the limit on the whole database. A
 /// deleted event stays away even after its tombstone was removed.
 #[tokio::test]

@@ -32,6 +32,8 @@ macro_rules! table {
 
 table! {
     storage::a_damaged_database_is_repaired => DatabaseDamaged;
+    storage::a_size_limit_is_raised => SizeLimitReached;
+    storage::a_size_limit_is_accepted => SizeLimitReached;
     #[ignore = "needs root"]
     storage::a_filling_disk_is_freed => DiskLow, DiskFull;
     #[ignore = "needs strace"]

@@ -8,8 +8,11 @@ use std::{
 };
 
 use nostr_gateway::pipeline::problems::ProblemCode;
-use nostr_gateway_tests::{Child, Gateway, GatewayBuilder, RawClient, events};
+use nostr_gateway_tests::{
+    Child, Gateway, GatewayBuilder, RawClient, ScriptedRelay, events, poll_until, scripted::Script,
+};
 use nostr_sdk::Keys;
+use serde_json::json;
 
 use super::support::{Ended, MINUTE, listed, publish};
 use crate::{GATEWAY, common::plugin_host::note};
@@ -41,6 +44,56 @@ pub async fn a_damaged_database_is_repaired() -> [Ended; 1] {
     let gateway = gateway.restart().await;
     gateway.command(&["export"]).await.assert_success();
     [damaged.ends(&gateway).await]
+}
+
+/// Writes more than the size limit holds, as a local user.
+async fn overfill(gateway: &Gateway, keys: &Keys) {
+    let mut client = RawClient::connect_as(&gateway.topic_url("town"), &[keys]).await;
+    for age in (0..30).rev() {
+        let text = "x".repeat(100_000);
+        client.publish_accepted(&events::event(keys, 1, &text, &[], events::now() - age)).await;
+    }
+}
+
+fn with_size_limit() -> GatewayBuilder {
+    GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).set("storage", "max_bytes", "2000000")
+}
+
+pub async fn a_size_limit_is_raised() -> [Ended; 1] {
+    let old = [events::event(&Keys::generate(), 1, "old", &[], events::now() - 5 * 86_400)];
+    let relay = ScriptedRelay::with_events(Script::default(), &old).await;
+    let mut gateway = with_size_limit().upstream("news", &relay.url(), "town").start().await;
+    let has_old = async |gateway: &Gateway| {
+        let mut client = RawClient::connect(&gateway.url()).await;
+        !client.stored_ids(&[json!({ "ids": [old[0].id] })]).await.is_empty()
+    };
+    poll_until("the stream has the old note", MINUTE, async || {
+        has_old(&gateway).await.then_some(())
+    })
+    .await;
+    overfill(&gateway, &Keys::generate()).await;
+    let mut full = listed(&gateway, ProblemCode::SizeLimitReached, "", "removes the oldest").await;
+    assert!(!has_old(&gateway).await);
+
+    full.fill("BYTES", "100000000").run_command(&gateway).await;
+    gateway.interrupt().await;
+    let gateway =
+        gateway.restart_with(|builder| builder.set("storage", "max_bytes", "100000000")).await;
+    poll_until("the old note is back", MINUTE, async || has_old(&gateway).await.then_some(()))
+        .await;
+    [full.ends(&gateway).await]
+}
+
+pub async fn a_size_limit_is_accepted() -> [Ended; 1] {
+    let mut gateway = with_size_limit().start().await;
+    let owner = Keys::generate();
+    gateway.add_owner(&owner).await;
+    overfill(&gateway, &owner).await;
+    let mut full = listed(&gateway, ProblemCode::SizeLimitReached, "", "events of owners").await;
+    full.problem.command = "nostr-gateway problem dismiss size_limit_reached".to_owned();
+    full.run_command(&gateway).await;
+    gateway.interrupt().await;
+    [full.ends(&gateway.restart().await).await]
 }
 
 /// A file system of 64 MiB in memory.

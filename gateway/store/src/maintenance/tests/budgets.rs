@@ -533,14 +533,14 @@ async fn the_size_limit_removes_the_lowest_class_first() {
 async fn the_cutoff_of_kept_events_ends_at_the_present_and_lasts_until_the_limit_is_raised() {
     let bench = Bench::new(size_limit(0), &[]).await;
     let now = unix_now();
-    // One step removes these, which frees too little for the cutoff to be lifted.
+    // Removing some of these frees too little for the cutoff to be lifted.
     let tiny =
         Vec::from_iter((0..CHUNK).map(|n| event(1, now + 800, 1, json!([]), &n.to_string())));
     bench.write([tiny.clone(), notes(1, 2_000, now + 801)].concat()).await;
     let max = vacuum::file_size(bench.sql()).unwrap().used() - 50_000;
     let mut bench = bench.reopened(size_limit(max), &[]).await;
     bench.round().await;
-    bench.assert_lost(&tiny, 0..CHUNK);
+    assert!(!bench.lost(&tiny).is_empty());
     let old = note(2, now - HOUR);
     assert_eq!(bench.presence(&note(2, unix_now()), &[]).await, Presence::Unknown);
     assert_eq!(bench.presence(&old, &[]).await, Presence::PastRetention);

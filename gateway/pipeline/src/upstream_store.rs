@@ -94,6 +94,14 @@ pub trait UpstreamStore: Send + Sync + 'static {
         complete: Vec<Span>,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
+    /// Records where a stream stores its events. If that has changed, its covered spans are deleted, because the new
+    /// destination lacks their events.
+    fn set_destination(
+        &self,
+        stream: Arc<str>,
+        fingerprint: u64,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
     fn publish_cursor(
         &self,
         of: StreamRelay,

@@ -27,11 +27,12 @@ pub enum UpstreamCommand {
     Add(Printed<UpstreamAdd>),
     /// Remove a stream from the configuration file
     ///
-    /// Its topics stay joined, and its events stored. With or without a running gateway.
+    /// Its topics stay joined, and its events stored. A stream that you add under the same name goes on where this
+    /// one stopped, and also sends what was written in between. With or without a running gateway.
     Remove(Printed<UpstreamRemove>),
     /// Pause a stream until it is resumed, even across restarts
     ///
-    /// Events from the time of the pause are sent and fetched on resume.
+    /// Events from the time of the pause are sent on resume, and fetched as far back as the stream's history goes.
     Pause(Printed<UpstreamPause>),
     /// Resume a paused stream
     Resume(Printed<UpstreamResume>),

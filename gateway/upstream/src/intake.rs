@@ -280,6 +280,19 @@ impl<'s> IntakeBatch<'s> {
         }
     }
 
+    /// Like [`Self::drain_while`], but returns `None` as soon as an event could not be stored.
+    pub async fn drain_until_failure<T>(&mut self, other: impl Future<Output = T>) -> Option<T> {
+        tokio::pin!(other);
+        while self.settled.last().is_none_or(|(_, result)| result.failed().is_none()) {
+            tokio::select! {
+                biased;
+                value = &mut other => return Some(value),
+                Some(settled) = self.in_flight.next() => self.settled.push(settled),
+            }
+        }
+        None
+    }
+
     async fn settle_one(&mut self) {
         if let Some(settled) = self.in_flight.next().await {
             self.settled.push(settled);

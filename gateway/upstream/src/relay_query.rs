@@ -1,11 +1,13 @@
 //! Queries to a relay: filters, each with its own backfill cursor.
 
+use std::collections::BTreeSet;
+
 use nostr_gateway_pipeline::{owners::MAX_FRESH_AGE_S, upstream_store::QueryPartId};
-use nostr_gateway_protocol::{Event, Filter, PublicKey, context, kinds, stream_filter};
+use nostr_gateway_protocol::{Event, Filter, PublicKey, TopicName, context, kinds, stream_filter};
 use nostr_gateway_sys::clock::unix_now;
 use sha2::{Digest, Sha256};
 
-use super::config::History;
+use super::config::{History, UpstreamConfig};
 
 /// How far back deletion and vanish requests are fetched if the filter names no authors: a public relay has
 /// very many. What older requests deleted is no longer on that relay.
@@ -114,7 +116,16 @@ impl RelayQuery {
 /// Identifies a filter, across restarts and versions. Ignores `limit`: it does not change what a relay has.
 pub(super) fn fingerprint(filter: &Filter) -> QueryPartId {
     let filter = Filter { limit: None, ..filter.clone() };
-    let text = serde_json::to_string(&filter).unwrap_or_default();
+    hash(&serde_json::to_string(&filter).unwrap_or_default())
+}
+
+/// Identifies where a stream stores its events, across restarts and versions.
+pub(super) fn destination_fingerprint(config: &UpstreamConfig) -> u64 {
+    let topics = BTreeSet::from_iter(config.topics.iter().map(TopicName::as_str));
+    hash(&serde_json::json!([topics, config.local]).to_string())
+}
+
+fn hash(text: &str) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(Sha256::digest(text));
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }

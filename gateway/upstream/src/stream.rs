@@ -22,7 +22,7 @@ use super::{
     publish::{PublishSelection, PublishStatus, RelayPublisherConfig, SharedUpStatus},
     refused_events::RefusedEvents,
     relay::{StartRelay, UpstreamRelay},
-    relay_query::{QueryPart, RelayQuery, fingerprint},
+    relay_query::{QueryPart, RelayQuery, destination_fingerprint, fingerprint},
     relay_status::RelayStatus,
     relays::{Access, RelayClientOptions, Relays},
 };
@@ -226,6 +226,9 @@ impl Stream {
 
     /// Starts the stream's tasks in this group. The stream ends with the group.
     pub async fn run(self: Arc<Self>, tasks: Tasks) {
+        if self.config.direction.is_down() {
+            self.record_destination().await;
+        }
         // A copy, because each stream decides itself whether to authenticate.
         let mut options = self.setup.options.clone();
         if self.config.auth {
@@ -252,6 +255,16 @@ impl Stream {
             self.config.urls.iter().filter_map(|url| self.start(url, &options, &tasks)).collect();
         tracing::info!(stream = self.config.name, relays = relays.len(), "stream started");
         self.state().relays = relays;
+    }
+
+    /// Makes the backfill start over if the stream has other topics than in its last run. After a failure, the next
+    /// run does that.
+    async fn record_destination(&self) {
+        let fingerprint = destination_fingerprint(&self.config);
+        if let Err(error) = self.setup.store.set_destination(self.name().into(), fingerprint).await
+        {
+            tracing::warn!(stream = self.config.name, %error, "cannot save the stream's topics");
+        }
     }
 
     /// Loads the key to authenticate with; retries until there is one.

@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use nostr_gateway_tests::{
-    GatewayBuilder, ReferenceRelay, assert_events::assert_has_exactly, events, free_port,
+    GatewayBuilder, RawClient, ReferenceRelay, assert_events::assert_has_exactly, events, free_port,
 };
 use nostr_sdk::Keys;
 use serde_json::json;
@@ -53,13 +53,40 @@ async fn a_stream_with_follow_finds_its_lists_at_the_relay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_stream_stops_at_once() {
-    let relay = ReferenceRelay::start(&[]).await;
+    let notes = [events::note(&Keys::generate(), "from the relay")];
+    let relay = ReferenceRelay::start(&notes).await;
     let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
     let gateway = builder.upstream("old", &relay.url(), "town").start().await;
+    let town = gateway.topic_url("town");
+    assert_has_exactly("the topic", &town, &notes, Duration::from_secs(60)).await;
     gateway.command(&["upstream", "remove", "other"]).await.assert_fails(1, &["other"]);
     gateway.command(&["upstream", "remove", "old"]).await.assert_success();
     assert!(gateway.stream("old").await.is_null());
     assert!(!fs::read_to_string(gateway.config_file()).unwrap().contains("[[upstream]]"));
+    assert_has_exactly("the topic without its stream", &town, &notes, Duration::ZERO).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_that_is_added_again_says_what_it_inherits() {
+    let relay = ReferenceRelay::start(&[]).await;
+    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    let url = relay.url();
+    let warnings_of_new = async |name: &str, direction: &str| {
+        let add = ["upstream", "add", &url, "--name", name, "--direction", direction, "--json"];
+        gateway.command_after_edit(&add).await.json()["warnings"].to_string()
+    };
+    assert_eq!(warnings_of_new("bridge", "up").await, "[]");
+    let sent = [events::note(&Keys::generate(), "sent")];
+    RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&sent[0]).await;
+    assert_has_exactly("the relay", &url, &sent, Duration::from_secs(60)).await;
+    for change in ["pause", "remove"] {
+        gateway.command_after_edit(&["upstream", change, "bridge"]).await.assert_success();
+    }
+
+    assert!(!warnings_of_new("other", "both").await.contains("earlier stream"));
+    let warnings = warnings_of_new("bridge", "up").await;
+    assert!(warnings.contains("upstream resume bridge"), "{warnings}");
+    assert!(warnings.contains("also sends what was written since"), "{warnings}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use url::Url;
 
-use super::probe::RelayProbe;
+use super::{earlier_streams::EarlierStreams, probe::RelayProbe};
 use crate::{
     commands::{
         Audited, Command, CommandError, Context, config_file, events,
@@ -119,7 +119,7 @@ impl UpstreamAdd {
     pub fn edit(
         &self,
         sources: &Sources,
-        Findings { relay, private }: Findings,
+        Findings { relay, private, earlier }: Findings,
         running: bool,
     ) -> Result<StreamAdded, CommandError> {
         let (url, filter) = (self.normal_url()?, self.whole_filter()?);
@@ -175,6 +175,7 @@ impl UpstreamAdd {
         let mut warnings = Vec::from_iter(added.and_then(stream_warning));
         let has_public_topic = self.topics.iter().any(|topic| !private.contains(topic));
         warnings.extend(added.into_iter().flat_map(|stream| omissions(stream, has_public_topic)));
+        warnings.extend(earlier.inherited_by(&name, self.direction));
         if let Some(why) = relay.refusal.as_deref().filter(|_| self.direction.is_down()) {
             let advice = if self.auth { "" } else { "; it may need --auth" };
             warnings.push(format!("the relay refused a request: {}{advice}", escaped(why)));
@@ -247,6 +248,8 @@ pub struct Findings {
     relay: RelayProbe,
     /// Those of the stream's topics that are private.
     private: Vec<TopicName>,
+    #[serde(default)]
+    earlier: EarlierStreams,
 }
 
 impl Command for UpstreamTry {
@@ -266,7 +269,8 @@ impl Command for UpstreamTry {
         private.retain(|topic| core.private.contains(topic));
         let access = Access { is_private: !private.is_empty(), ..Access::new(options) };
         let relay = core.relays.get(url.as_str());
-        Ok(Findings { relay: RelayProbe::of(&relay, &access, filter).await, private })
+        let earlier = EarlierStreams::load(&gateway.store, add.normal_url()?).await?;
+        Ok(Findings { relay: RelayProbe::of(&relay, &access, filter).await, private, earlier })
     }
 
     fn audit(&self, _: Option<&Findings>) -> Audited {

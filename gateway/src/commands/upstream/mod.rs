@@ -1,5 +1,6 @@
 //! Commands that show, add, remove, pause and resume streams.
 
+mod earlier_streams;
 mod edit;
 mod follow;
 mod probe;

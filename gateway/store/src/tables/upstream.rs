@@ -22,6 +22,15 @@ use crate::stream_retries;
 pub struct UpstreamTables(pub(super) SmallTables);
 
 impl UpstreamTables {
+    /// The streams that have a position for sending to this relay, removed ones included.
+    ///
+    /// # Errors
+    /// When the database cannot be read.
+    pub async fn streams_sending_to(&self, url: String) -> Result<Vec<String>, StoreError> {
+        let query = sqlx::query_scalar("SELECT stream FROM upstream_up WHERE url = ?1").bind(url);
+        query.fetch_all(&self.0.readers).await.map_err(read_failed)
+    }
+
     async fn read_down(&self, of: StreamRelay, part: QueryPartId) -> Result<Vec<Span>, StoreError> {
         let query = sqlx::query_scalar(
             "SELECT complete FROM upstream_down WHERE stream = ?1 AND url = ?2 AND part = ?3",
@@ -58,6 +67,28 @@ impl UpstreamTables {
                  FROM upstream_down ORDER BY written_at > unixepoch(), written_at DESC, \
                  stream, url, part LIMIT -1 OFFSET ?1)",
                 [number(MAX_CURSORS)],
+            )
+        });
+        saved.await.map(drop)
+    }
+
+    async fn write_destination(
+        &self,
+        stream: Arc<str>,
+        fingerprint: u64,
+    ) -> Result<(), StoreError> {
+        let name = format!("destination of {stream}");
+        let value = fingerprint.cast_signed();
+        let saved = self.0.change(move |connection, _| {
+            connection.execute(
+                "DELETE FROM upstream_down WHERE stream = ?1 \
+                 AND EXISTS (SELECT 1 FROM state WHERE name = ?2 AND value != ?3)",
+                (&*stream, &name, value),
+            )?;
+            connection.execute(
+                "INSERT INTO state (name, value) VALUES (?1, ?2) \
+                 ON CONFLICT DO UPDATE SET value = ?2 WHERE value != ?2",
+                (&name, value),
             )
         });
         saved.await.map(drop)
@@ -288,6 +319,14 @@ impl UpstreamStore for UpstreamTables {
         complete: Vec<Span>,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(self.write_down(of, part, complete))
+    }
+
+    fn set_destination(
+        &self,
+        stream: Arc<str>,
+        fingerprint: u64,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(self.write_destination(stream, fingerprint))
     }
 
     fn publish_cursor(

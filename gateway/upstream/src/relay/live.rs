@@ -65,6 +65,8 @@ enum LiveEvent {
     Demand,
     /// The sole subscription is needed for the backfill.
     Needed,
+    /// An event must be fetched again.
+    NotStored,
     Clock,
 }
 
@@ -177,7 +179,7 @@ impl LiveSubscriptions<'_> {
                     {
                         break;
                     }
-                    LiveEvent::Clock => {}
+                    LiveEvent::Clock | LiveEvent::NotStored => {}
                 }
                 self.check_timeouts();
                 self.settle().await;
@@ -218,7 +220,7 @@ impl LiveSubscriptions<'_> {
         let (diagnosis, limits_changed) =
             (OptionFuture::from(self.diagnosis.as_mut()), &mut self.limits_changed);
         self.intake_batch
-            .drain_while(async {
+            .drain_until_failure(async {
                 tokio::select! {
                     biased;
                     () = changed(demand) => LiveEvent::Demand,
@@ -230,6 +232,7 @@ impl LiveSubscriptions<'_> {
                 }
             })
             .await
+            .unwrap_or(LiveEvent::NotStored)
     }
 
     async fn take(&mut self, at: usize, reply: Reply, wanted: &RelayQuery) {
@@ -311,7 +314,7 @@ impl LiveSubscriptions<'_> {
         let grouped = |all: Vec<(QueryPartId, Filter)>| {
             let (apart, together): (Vec<_>, Vec<_>) =
                 all.into_iter().partition(|(part, _)| self.apart.contains(part));
-            let mut groups = limits.group(together, |(_, filter)| filter);
+            let mut groups = group_by_breadth(&limits, together, allowed);
             for of_part in apart.chunk_by(|a, b| a.0 == b.0) {
                 groups.extend(limits.group(of_part.to_vec(), |(_, filter)| filter));
             }
@@ -403,4 +406,24 @@ impl LiveSubscriptions<'_> {
             self.mark = self.pending.open();
         }
     }
+}
+
+/// Groups filters into subscriptions. Against scrapers, some relays answer a whole request with a bare `EOSE` if one
+/// of its filters is broad. So broad filters stay among themselves, if that takes no more than `max` subscriptions.
+fn group_by_breadth(
+    limits: &RequestLimits,
+    filters: Vec<(QueryPartId, Filter)>,
+    max: usize,
+) -> Vec<Vec<(QueryPartId, Filter)>> {
+    let group = |filters| limits.group(filters, |(_, filter): &(QueryPartId, Filter)| filter);
+    let (broad, narrow) = filters.iter().cloned().partition(|(_, filter)| is_broad(filter));
+    let mut groups = group(narrow);
+    groups.extend(group(broad));
+    if groups.len() <= max { groups } else { group(filters) }
+}
+
+/// Whether a filter has no ids, and at most one of authors, kinds and tags.
+fn is_broad(filter: &Filter) -> bool {
+    let conditions = [filter.authors.is_some(), filter.kinds.is_some(), !filter.tags.is_empty()];
+    filter.ids.is_none() && conditions.into_iter().filter(|is_set| *is_set).count() < 2
 }

@@ -83,6 +83,8 @@ pub(super) fn read(accepted: bool, message: &str) -> OkMeaning {
         // Relays answer a known event with true or with false. "replaced" is used by strfry and by us.
         "duplicate" | "replaced" => OkMeaning::Duplicate,
         _ if accepted => OkMeaning::Accepted,
+        // The words of chorus for an older version.
+        "error" if message.contains("previously replaced") => OkMeaning::Duplicate,
         "rate-limited" => OkMeaning::RateLimited,
         _ if is_rate_limit(message) => OkMeaning::RateLimited,
         "invalid" => OkMeaning::Refused(PublishRefusal::Invalid),
@@ -108,6 +110,7 @@ mod tests {
             (true, "duplicate: already have this event", Duplicate),
             (false, "duplicate: have this event", Duplicate),
             (false, "Replaced: have newer event", Duplicate),
+            (false, "error: Event was previously replaced", Duplicate),
             (false, "rate-limited: slow there chief", RateLimited),
             (false, "error: could not connect to the database", Unclear(PublishRefusal::Error)),
             (false, "banned: too many rate-limit violations, try again later", RateLimited),

@@ -63,6 +63,24 @@ async fn limits_of_the_relay_document_are_respected() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stream_fills_a_topic_that_it_gets_later() {
+    let gateway = Gateway::with_topics(&["town", "market", "harbor"]).await;
+    let old = notes(30, events::now() - 3 * 86_400);
+    let relay = Relay::new(Script::default(), &old);
+    let into = |topics: &[&str]| [stream("news", &relay, json!({ "topics": topics }))];
+    gateway.apply(&into(&["town"])).await;
+    gateway.wait_for_relay("news", is_caught_up).await;
+
+    gateway.apply(&into(&["town", "market"])).await;
+    gateway.has_exactly("market", &old).await;
+    gateway.wait_for_relay("news", is_caught_up).await;
+
+    gateway.apply(&[]).await;
+    gateway.apply(&into(&["harbor"])).await;
+    gateway.has_exactly("harbor", &old).await;
+}
+
 /// Events that are missed later are always fetched.
 #[tokio::test(start_paused = true)]
 async fn history_limits_the_first_backfill() {

@@ -266,7 +266,7 @@ async fn answers_during_a_refused_subscription_are_fetched() {
 
 /// Fails on profiles while the flag is set.
 #[derive(Clone)]
-struct FailingPlugin(Arc<AtomicBool>);
+pub(super) struct FailingPlugin(pub Arc<AtomicBool>);
 
 impl Policy for FailingPlugin {
     fn worker(&self) -> Box<dyn PolicyWorker> {

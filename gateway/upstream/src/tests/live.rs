@@ -1,14 +1,22 @@
 //! Tests live subscriptions: gaps between two of them, relays that allow only one or send no EOSE, and
 //! authentication.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use nostr_sdk::Keys;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::{
-    Gateway, Relay, events, new_notes, notes, realistic_events,
+    Gateway, Relay,
+    context::FailingPlugin,
+    events, new_notes, notes, realistic_events,
     scripted::{Auth, Document, OnReq, Script},
     stream, until,
 };
@@ -37,6 +45,35 @@ async fn events_between_two_subscriptions_are_backfilled() {
     relay.publish(&live);
     all.push(live);
     gateway.has_exactly("town", &all).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_live_event_is_fetched_again_soon_if_it_could_not_be_stored() {
+    let is_failing = Arc::new(AtomicBool::new(true));
+    let gateway = Gateway::with_policy(FailingPlugin(is_failing.clone())).await;
+    let relay = Relay::empty();
+    gateway.apply(&[stream("s", &relay, json!({}))]).await;
+    sleep(Duration::from_secs(30)).await;
+    let profile = [events::event(&Keys::generate(), 0, "{}", &[], events::now())];
+    relay.publish(&profile[0]);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(gateway.count_stored(&profile).await, 0);
+    is_failing.store(false, Ordering::SeqCst);
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(gateway.count_stored(&profile).await, 1);
+}
+
+/// nostr-rs-relay with `limit_scrapers` ignores a whole request if one of its filters names only kinds.
+#[tokio::test(start_paused = true)]
+async fn the_filter_for_deletions_does_not_share_a_request_with_a_narrow_one() {
+    let narrow = json!({"kinds": [1], "#t": ["cats"]});
+    for (filter, subscriptions) in [(narrow, 2), (json!({"kinds": [1]}), 1)] {
+        let gateway = Gateway::start().await;
+        let relay = Relay::empty();
+        gateway.apply(&[stream("s", &relay, json!({ "filter": filter }))]).await;
+        gateway.wait_for_relay("s", |relay| relay["state"] == "live").await;
+        assert_eq!(live_requests(&relay), subscriptions, "{:?}", relay.counts().requests);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -153,6 +153,7 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
     forward! {
         covered_spans(key: StreamRelay, part: QueryPartId) -> Vec<Span>;
         save_covered_spans(key: StreamRelay, part: QueryPartId, spans: Vec<Span>) -> ();
+        set_destination(stream: Arc<str>, fingerprint: u64) -> ();
         publish_cursor(key: StreamRelay) -> Option<PublishCursor>;
         save_publish_cursor(key: StreamRelay, at: PublishCursor, dropped: Vec<DroppedEvent>) -> ();
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();

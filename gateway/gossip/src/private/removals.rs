@@ -1,7 +1,7 @@
 //! Keeps the events of removed members from spreading. An unconfirmed gateway fetches from members that may have
 //! been removed, so it takes those events out of the topic when it hears of the removal.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use nostr_gateway_pipeline::PeerId;
 use nostr_gateway_protocol::private::epochs::Epochs;
@@ -21,6 +21,37 @@ pub(super) enum ChangeSource {
 }
 
 impl PrivateTopic {
+    /// Applies the removals in `next`, and saves that state. If that fails for a removal that this gateway has heard
+    /// of, the topic pauses, because it would otherwise go on sending to the removed member.
+    pub(super) async fn save_with_removals(
+        &self,
+        next: &Epochs,
+        before: &Epochs,
+        source: ChangeSource,
+    ) -> Result<(), PrivateTopicError> {
+        let has_removals = next.removed() != before.removed();
+        let saving = async {
+            if has_removals || before.is_unconfirmed() != next.is_unconfirmed() {
+                self.apply_removals(next, before.is_unconfirmed(), source).await?;
+            }
+            self.keep.save(next, before).await
+        };
+        let saved = saving.await;
+        if let Err(error) = &saved
+            && has_removals
+            && source == ChangeSource::Report
+            && !before.is_outdated()
+        {
+            tracing::warn!(topic = %self.name(), %error, "cannot save a removal; sending is paused");
+            let mut paused = before.clone();
+            paused.remember_unadopted(next);
+            self.epochs.store(Arc::new(paused));
+            self.report_progress();
+            self.changed.notify_one();
+        }
+        saved
+    }
+
     /// Applies the removals in `next`, before that state is used. `was_unconfirmed` is about the one before it.
     pub(super) async fn apply_removals(
         &self,

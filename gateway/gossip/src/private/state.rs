@@ -270,7 +270,7 @@ impl PrivateTopic {
     /// admissions, invites and refusals. The topic's own task handles the swarms and further handshakes.
     ///
     /// # Errors
-    /// If the state cannot be saved. Then nothing has changed.
+    /// If the state cannot be saved. Then nothing has changed, except that news of a removal pauses the topic.
     pub async fn step(self: &Arc<Self>, input: Input) -> Result<Vec<Output>, PrivateTopicError> {
         let source = match input {
             Input::Command(_) => ChangeSource::Command,
@@ -336,12 +336,7 @@ impl PrivateTopic {
         let mut outputs = with_moment(|moment| step(&mut next, moment));
         if outputs.contains(&Output::Persist) {
             let is_named = self.name_members(&next, next.admitted(), Default::default());
-            if next.removed() != before.removed()
-                || before.is_unconfirmed() != next.is_unconfirmed()
-            {
-                self.apply_removals(&next, before.is_unconfirmed(), source).await?;
-            }
-            self.keep.save(&next, &before).await?;
+            self.save_with_removals(&next, &before, source).await?;
             let has_admitted = next.admitted().any(|admission| !before.is_member(admission.member));
             let has_changed = has_admitted
                 || next.is_unconfirmed() != before.is_unconfirmed()

@@ -1,4 +1,6 @@
-//! Tests what ends the pause of a private topic on a new machine.
+//! Tests what ends the pause of a private topic: on a new machine, and after a removal that could not be saved.
+
+use std::fs;
 
 use super::support::{
     admin, assert_withheld, gets, is_paused, meets, members, move_to_new_machine, post,
@@ -37,6 +39,30 @@ async fn two_removed_gateways_do_not_end_the_pause_of_an_admin() {
     run(&admin, "topic confirm den").await;
     gets(&bob, &note).await;
     assert_withheld(&note, &admin, &[&laptop, &desktop]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_cannot_save_a_removal_pauses_until_it_has_it() {
+    let mut admin = admin().await;
+    let [bob, carol] = members(&admin, ["bob", "carol"]).await;
+    meets(&bob, &carol).await;
+    // With a folder in its place, the file cannot be replaced, as on a full disk.
+    let secrets = bob.data_dir().join("secrets.age");
+    let aside = secrets.with_extension("aside");
+    fs::rename(&secrets, &aside).unwrap();
+    fs::create_dir(&secrets).unwrap();
+    run(&admin, "topic remove den carol").await;
+    members_until(&bob, "it pauses", |list| list["paused"].is_string()).await;
+    admin.interrupt().await;
+    fs::remove_dir(&secrets).unwrap();
+    fs::rename(&aside, &secrets).unwrap();
+
+    let note = post(&bob, "now that carol is gone").await;
+    assert_withheld(&note, &bob, &[&carol]).await;
+    let admin = admin.restart().await;
+    gets(&admin, &note).await;
+    assert!(!is_paused(&bob).await);
+    assert_withheld(&note, &bob, &[&carol]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

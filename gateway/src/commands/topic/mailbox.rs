@@ -127,6 +127,9 @@ pub(super) fn text(status: &MailboxStatus) -> String {
         let members = pluralize(status.members_without as u64, "member has", "members have");
         lines.push(format!("{members} no mailbox, and must be online together with another"));
     }
+    if !status.members.is_empty() {
+        lines.push("pictures and other files wait for a direct connection".to_owned());
+    }
     lines.push(status.summary.clone());
     lines.join("\n") + "\n"
 }
@@ -138,10 +141,21 @@ pub(super) async fn uncollected_mail(gateway: &Context, name: &TopicName) -> Vec
 }
 
 pub(super) fn withdrawn_text(uncollected: &[MailReach]) -> String {
-    let warning = |reach: &MailReach| {
-        let events = pluralize(reach.mail.events as u64, "event", "events");
+    let mut text = String::new();
+    for reach in uncollected {
         let name = plain(&reach.name);
-        format!("warning: {name} had not collected {events}, and gets no more mail from here\n")
-    };
-    uncollected.iter().map(warning).collect()
+        if reach.mail.events > 0 {
+            let events = pluralize(reach.mail.events as u64, "event", "events");
+            text += &format!(
+                "warning: {name} had not collected {events}, and gets no more mail from here\n"
+            );
+        }
+        if reach.mail.may_lack_removal {
+            text += &format!(
+                "warning: {name} had not collected the newest secret, and may go on sending to removed members \
+                 until it hears from a member that has it\n"
+            );
+        }
+    }
+    text
 }

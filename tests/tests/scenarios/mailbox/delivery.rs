@@ -56,6 +56,48 @@ async fn notes_versions_and_deletions_arrive_and_the_status_follows_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_note_from_next_year_does_not_block_the_box() {
+    let relay = start_relay().await;
+    let (mut ada, [mut bob]) = friends(["Bob"], &[relay.url()]).await;
+    bob.interrupt().await;
+    ada.interrupt().await;
+    let mut ada =
+        ada.restart_with(|builder| builder.set("limits", "max_future_s", "31536000")).await;
+    let misdated = events::event(&Keys::generate(), 1, "", &[], events::now() + 300 * 86_400);
+    let ordinary = notes(1, "note");
+    publish(&ada, &[misdated, ordinary[0].clone()]).await;
+    mail_until(&ada, 1, "at_relays").await;
+    ada.interrupt().await;
+
+    let mut bob = bob.restart().await;
+    becomes(&bob, &ordinary).await;
+    bob.interrupt().await;
+    mail_until(&ada.restart().await, 1, "collected").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_names_a_topic_whose_mail_cannot_leave() {
+    let mut relay = start_relay().await;
+    let (ada, [mut bob]) = friends(["Bob"], &[relay.url()]).await;
+    bob.interrupt().await;
+    relay.stop();
+    publish(&ada, &notes(1, "note")).await;
+    let waiting = run(&ada, "waiting").await;
+    assert!(waiting.starts_with("private topic den: "), "{waiting}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn turning_the_mailbox_off_warns_of_an_uncollected_removal() {
+    let relay = start_relay().await;
+    let (ada, [mut bob, mut cy]) = friends(["Bob", "Cy"], &[relay.url()]).await;
+    bob.interrupt().await;
+    cy.interrupt().await;
+    run(&ada, "topic remove den Cy").await;
+    let said = run(&ada, "topic mailbox den --off").await;
+    assert!(said.contains("Bob had not collected the newest secret"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_removal_arrives_before_the_next_note_leaves() {
     let relay = start_relay().await;
     let (mut ada, [mut bob, mut cy]) = friends(["Bob", "Cy"], &[relay.url()]).await;
@@ -137,6 +179,10 @@ async fn a_restore_or_a_repair_loses_nothing_and_mail_confirms_no_new_machine() 
     let new = new.restart().await;
     becomes(&new, &all).await;
     assert!(new.topic_status("den").await["paused"].is_string());
+    let waiting = run(&new, "waiting").await;
+    assert!(waiting.starts_with("private topic den: "), "{waiting}");
+    let from_ada = run(&new, &format!("where {}", all[0].id)).await;
+    assert!(!from_ada.contains("only on this gateway"), "{from_ada}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -209,7 +255,7 @@ async fn a_gateway_holds_mail_as_a_relay_and_keeps_it_out_of_its_topics() {
 
     for url in &urls[1..] {
         let slot =
-            events::event(&Keys::generate(), super::MAIL, "x", &[&["d", "0"]], events::now());
+            events::event(&Keys::generate(), super::MAIL, "x", &[&["d", "s00"]], events::now());
         RawClient::connect(url).await.publish(&slot).await;
         assert_eq!(filled_slots(url).await.len(), 0, "{url}");
     }

@@ -105,12 +105,14 @@ impl TopicMailbox {
     async fn collect(self: &Arc<Self>, delivery: Delivery) -> Result<(), StoreError> {
         let Delivery { letter, events } = delivery;
         let submit = |event| self.submit(letter.member, event).boxed();
-        let submissions = Vec::from_iter(events.into_iter().map(submit));
+        let submissions = Vec::from_iter(events.iter().cloned().map(submit));
         let results: Vec<Submitted> =
             stream::iter(submissions).buffered(MAX_IN_PIPELINE).collect().await;
         // First, so that the receipt and the inventory change together.
         self.load_log().await?;
-        let is_settled = results.iter().all(|result| *result != Submitted::Later);
+        let is_settled = events.iter().zip(&results).all(|(event, result)| {
+            *result != Submitted::Later || letter.is_misdated(event, unix_now())
+        });
         let is_complete =
             self.with(|machine, context| machine.on_submitted(letter, is_settled, context.now));
 

@@ -13,7 +13,7 @@ use nostr_gateway_protocol::{
 };
 use tokio::{
     sync::oneshot,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::TopicMailbox;
@@ -29,6 +29,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long both wait for further relays once all mail is at one.
 const PATIENCE: Duration = Duration::from_secs(6);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Some relays refuse an address for a second after each of its connections has ended.
+const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub enum MailboxError {
@@ -177,7 +179,14 @@ async fn probe(relays: &dyn MailRelays, url: &str) -> Result<(), RelayError> {
         let writer = relays.connect(url, RelayUse::Probe).await?;
         writer.send(Arc::new(event.clone()), ready(Ok(true)).boxed()).await?;
         drop(writer);
-        let reader = relays.connect(url, RelayUse::Probe).await?;
+        let reader = match relays.connect(url, RelayUse::Probe).await {
+            Ok(reader) => reader,
+            Err(_) => {
+                sleep(RECONNECT_DELAY).await;
+                relays.end_backoff(url);
+                relays.connect(url, RelayUse::Probe).await?
+            }
+        };
         if !reader.fetch(&filter).await?.contains(&event) {
             return Err(RelayError::NotStored);
         }

@@ -18,7 +18,8 @@ use super::TopicMailbox;
 use crate::private::members::short_id;
 
 const DAY_S: u64 = 86_400;
-const SAFE: &str = "no mail is waiting here; it is safe to stop this gateway";
+const SAFE: &str =
+    "no mail of this topic is waiting here, so for its notes it is safe to stop this gateway";
 
 /// The operator's names for peers, by their endpoint ids.
 type OwnNames = BTreeMap<String, String>;
@@ -59,12 +60,15 @@ impl MailboxStatus {
         self.members.iter().find(|reach| reach.id == id)
     }
 
-    /// The members that have not collected all events.
+    /// The members that have not collected all events, or a removal.
     pub fn uncollected(self) -> Vec<MailReach> {
-        self.members.into_iter().filter(|reach| reach.mail.events > 0).collect()
+        let is_uncollected =
+            |reach: &MailReach| reach.mail.events > 0 || reach.mail.may_lack_removal;
+        self.members.into_iter().filter(is_uncollected).collect()
     }
 
-    pub(super) fn waiting_mail(&self) -> impl Iterator<Item = &MemberMail> {
+    /// The mail that has not left this gateway, for each member.
+    pub fn waiting_mail(&self) -> impl Iterator<Item = &MemberMail> {
         let mail = self.members.iter().map(|reach| &reach.mail);
         mail.filter(|mail| mail.state == MailState::WaitingHere)
     }
@@ -102,6 +106,8 @@ impl TopicMailbox {
         let waits_for_room = |mail: &MemberMail| mail.is_full && mail.relays_with_mail > 0;
         let text = if status.relays.is_empty() {
             "the mailbox is off"
+        } else if self.topic.shut_out().is_some() {
+            "the members refuse this gateway, so they read none of its mail"
         } else if status.is_over_limit {
             &format!("no mail is exchanged, because {MAX_MAILBOXES} other members have a mailbox")
         } else if status.members.is_empty() {

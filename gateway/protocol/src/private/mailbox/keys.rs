@@ -23,6 +23,7 @@ pub(super) const LIFETIME_S: u64 = 30 * DAY_S;
 const BLANK_LIFETIME_S: u64 = 2 * DAY_S;
 /// More than the longest head. Relays with a limit of 64 KiB take 40 KiB.
 pub(super) const MAX_SLOT_BYTES: usize = 24 << 10;
+const SLOT_PREFIX: &str = "s";
 
 const VALID_KEY: &str = "one of 2^128 random values is no key of secp256k1";
 
@@ -103,7 +104,7 @@ impl BoxKeys {
         let created_at = context.now.saturating_sub(BACKDATE_S).max(previous.saturating_add(1));
         let lifetime_s = if content.is_some() { LIFETIME_S } else { BLANK_LIFETIME_S };
         let tags = [
-            vec!["d".to_owned(), slot.to_string()],
+            vec!["d".to_owned(), slot_name(slot)],
             vec!["expiration".to_owned(), (context.now + lifetime_s).to_string()],
         ];
         let payload = content.map(|content| self.encrypt(content, (context.random)()));
@@ -116,8 +117,8 @@ impl BoxKeys {
             return None;
         }
         let name = event.identifier()?;
-        let slot = name.parse::<u8>().ok()?;
-        if slot > MAX_PIECES || slot.to_string() != name {
+        let slot = name.strip_prefix(SLOT_PREFIX)?.parse::<u8>().ok()?;
+        if slot > MAX_PIECES || slot_name(slot) != name {
             return None;
         }
         VerifiedEvent::verify(event.clone()).ok()?;
@@ -145,6 +146,11 @@ impl BoxKeys {
     }
 }
 
+/// The `d` tag of a slot. Some relays match tags by substring, so it is no part of any other tag's value.
+fn slot_name(slot: u8) -> String {
+    format!("{SLOT_PREFIX}{slot:02}")
+}
+
 /// Selects all events of the boxes with these authors.
 pub(super) fn boxes_filter(mut authors: Vec<PublicKey>) -> Filter {
     authors.sort_unstable();
@@ -153,7 +159,7 @@ pub(super) fn boxes_filter(mut authors: Vec<PublicKey>) -> Filter {
 
 /// Selects slots by name, so that the other member cannot flood the answer with further addresses.
 pub(super) fn slots_filter(authors: Vec<PublicKey>, slots: &[u8]) -> Filter {
-    let mut names = Vec::from_iter(slots.iter().map(u8::to_string));
+    let mut names = Vec::from_iter(slots.iter().copied().map(slot_name));
     names.sort_unstable();
     Filter { tags: vec![(b'd', names)], ..boxes_filter(authors) }
 }

@@ -74,6 +74,8 @@ impl Pair {
 pub(super) struct OwnRelay {
     /// When all heads there were last known.
     pub read_at: Option<u64>,
+    /// When they are requested again in any case, because an answer may be stale and a subscription dead.
+    pub check_at: Option<u64>,
     /// Since when a request to it has no answer.
     pub asked_at: Option<u64>,
     pub backoff: Backoff,

@@ -18,6 +18,9 @@ pub(super) const MAX_READ_AGE_S: u64 = 15;
 pub(super) const MAX_READ_AGE_AT_SEND_S: u64 = 60;
 /// Shorter than [`MAX_READ_AGE_S`], so that a long upload goes on without a break.
 pub(super) const READ_AGAIN_AFTER_S: u64 = 10;
+/// The heads are checked this long after a new subscription, because some relays cache answers for five minutes.
+pub(super) const FIRST_CHECK_AFTER_S: u64 = 360;
+pub(super) const CHECK_AFTER_S: u64 = 6 * 3_600;
 
 impl Mailbox {
     pub(super) fn inbound_authors(&self) -> Vec<PublicKey> {
@@ -35,6 +38,7 @@ impl Mailbox {
     pub fn read_heads_again(&mut self, relay: &str) {
         if let Some(own) = self.own_relays.get_mut(relay) {
             own.read_at = None;
+            own.check_at = None;
         }
     }
 

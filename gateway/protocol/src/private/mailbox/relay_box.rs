@@ -73,7 +73,7 @@ impl RelayBox {
             return Some(Step::ReadAll);
         }
         // A relay that has lost a write gets the next one only after it has returned the last.
-        let is_distrusted = self.backoff.error == Some(RelayError::NotStored);
+        let is_distrusted = self.is_distrusted();
         let is_uncertain = |slot: &Slot| {
             slot.evidence == Evidence::Sent || is_distrusted && slot.evidence == Evidence::Accepted
         };
@@ -103,6 +103,10 @@ impl RelayBox {
         let is_due = has_passed(CHECK_INTERVAL_S, self.checked_at, now)
             && letter.is_some_and(|letter| letter.outline.has_news());
         is_due.then(|| Step::Check(vec![0]))
+    }
+
+    fn is_distrusted(&self) -> bool {
+        self.backoff.error == Some(RelayError::NotStored)
     }
 
     /// The smallest piece that an earlier letter has left. It shows whether the relay has lost the box since.
@@ -144,6 +148,13 @@ impl RelayBox {
         let content = letter.and_then(|letter| letter.slots.get(usize::from(number)));
         let previous = self.slots.get(&number).map_or(0, |slot| slot.created_at);
         let event = self.keys.seal(number, content.map(|(_, bytes)| &bytes[..]), previous, context);
+        // A relay that has lost a write may lose other slots for this one, so they are read again with it.
+        if self.is_distrusted() {
+            let is_read = |slot: &&mut Slot| slot.evidence == Evidence::Read && slot.hash.is_some();
+            for slot in self.slots.values_mut().filter(is_read) {
+                slot.evidence = Evidence::Accepted;
+            }
+        }
         let hash = wanted_hash(letter, number);
         let slot = Slot { hash, created_at: event.created_at, evidence: Evidence::Sent };
         self.slots.insert(number, slot);

@@ -10,7 +10,10 @@ use super::{
     head::Head,
     keys::{OpenedSlot, slots_filter},
     outgoing::Content,
-    reading::{MAX_READ_AGE_AT_SEND_S, MAX_READ_AGE_S, READ_AGAIN_AFTER_S},
+    reading::{
+        CHECK_AFTER_S, FIRST_CHECK_AFTER_S, MAX_READ_AGE_AT_SEND_S, MAX_READ_AGE_S,
+        READ_AGAIN_AFTER_S,
+    },
     relay_box::{RelayBox, Step},
     saved::{BoxAddress, is_plausible},
 };
@@ -85,6 +88,9 @@ impl Mailbox {
             return false;
         }
         let Some(read_at) = own.read_at else { return true };
+        if own.check_at.is_some_and(|at| at <= now) {
+            return true;
+        }
         !own.is_former
             && has_passed(READ_AGAIN_AFTER_S, read_at, now)
             && self.due_steps(now).any(|(address, step)| self.sends_letter(address, &step))
@@ -217,6 +223,11 @@ impl Mailbox {
             Ok(events) => {
                 own.backoff = Backoff::default();
                 own.read_at = has_all_boxes.then_some(now);
+                own.check_at = Some(match own.check_at {
+                    None => now + FIRST_CHECK_AFTER_S,
+                    Some(at) if at <= now => now + CHECK_AFTER_S,
+                    Some(at) => at,
+                });
                 for event in events {
                     self.take_event(relay, &event, now);
                 }

@@ -37,6 +37,8 @@ pub struct MemberMail {
     /// The events that it has not collected, and those of them that are at no relay.
     pub events: usize,
     pub events_here: usize,
+    /// Members were removed, and it has not reported the newest secret.
+    pub may_lack_removal: bool,
     /// Further events that are too large for mail.
     pub oversized_events: usize,
     /// Its box is full, and takes more once the member has collected it.
@@ -89,12 +91,14 @@ impl Mailbox {
         let mailed: HashSet<_> = mailed.iter().collect();
         mail.events = backlog.events.len();
         mail.events_here = backlog.events.iter().filter(|one| !mailed.contains(&one.id)).count();
+        let has_present_epoch = self.has_present_epoch(member);
+        mail.may_lack_removal = !has_present_epoch && !self.situation.epochs.removed().is_empty();
         mail.oversized_events = backlog.oversized.len();
         mail.missing_pieces = self.missing_pieces(member, now);
         mail.is_postponed = pair.incoming.is_postponed() || pair.rescued.is_postponed();
         mail.state = if self.log.is_none() {
             MailState::WaitingHere
-        } else if mail.events == 0 && self.has_present_epoch(member) {
+        } else if mail.events == 0 && has_present_epoch {
             MailState::Collected
         } else if mail.events_here == 0 && mail.relays_with_mail > 0 {
             MailState::AtRelays

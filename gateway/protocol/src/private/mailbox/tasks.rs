@@ -39,6 +39,13 @@ pub struct LetterId {
     is_rescued: bool,
 }
 
+impl LetterId {
+    /// Whether an event is far in the future by the clocks of both members. Waiting for it would block the box.
+    pub fn is_misdated(&self, event: &Event, now: u64) -> bool {
+        !is_plausible(event.created_at, self.written_at.max(now))
+    }
+}
+
 /// Says that a member knew no newer roster at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Contact {

@@ -16,6 +16,8 @@ pub enum Mood {
     Down,
     /// It says OK, and stores nothing.
     Lying,
+    /// It keeps only the last event of each author.
+    Cramped,
 }
 
 #[derive(Default)]
@@ -44,7 +46,10 @@ impl Relay {
         }
         self.received.push(Event::clone(event));
         let is_newer = |old: &Event| event.created_at > old.created_at;
-        if self.mood == Mood::Honest && self.events.get(&address(event)).is_none_or(is_newer) {
+        if self.mood == Mood::Cramped {
+            self.events.retain(|(author, _), _| *author != event.pubkey);
+        }
+        if self.mood != Mood::Lying && self.events.get(&address(event)).is_none_or(is_newer) {
             self.put(Event::clone(event));
         }
         Ok(Vec::new())

@@ -117,6 +117,38 @@ fn a_relay_that_stores_nothing_does_not_count() {
 }
 
 #[test]
+fn a_relay_that_drops_one_slot_for_another_does_not_count() {
+    let mut world = World::new(5, 2);
+    world.relay(0).mood = Mood::Cramped;
+    world.write(0, &"x".repeat(5_000));
+    for _ in 0..20 {
+        world.settle(0);
+        let mail = world.status(0, 1);
+        assert_eq!((mail.relays_with_mail, mail.failures.len()), (1, 1));
+        world.now += 600;
+    }
+}
+
+#[test]
+fn a_running_reader_finds_mail_that_an_answer_has_left_out() {
+    let mut world = World::new(5, 2);
+    let note = world.write(0, "hello");
+    world.settle(0);
+    let hidden =
+        Vec::from_iter(world.relays.values_mut().map(|relay| std::mem::take(&mut relay.events)));
+    world.stop(0);
+    world.settle(1);
+    for (relay, events) in world.relays.values_mut().zip(hidden) {
+        relay.events.extend(events);
+    }
+    world.settle(1);
+    assert!(!world.gateways[1].has(&note.id));
+    world.now += 360;
+    world.settle(1);
+    assert!(world.gateways[1].has(&note.id));
+}
+
+#[test]
 fn missing_forged_and_cut_pieces_are_gaps_that_the_writer_repairs() {
     let spoil: [fn(&Event) -> Option<String>; 3] = [
         |_| None,
@@ -128,7 +160,7 @@ fn missing_forged_and_cut_pieces_are_gaps_that_the_writer_repairs() {
         let note = world.write(0, &"x".repeat(5_000));
         world.settle(0);
         for relay in world.relays.values_mut() {
-            let piece = relay.events.extract_if(.., |(_, slot), _| slot == "2").next();
+            let piece = relay.events.extract_if(.., |(_, slot), _| slot == "s02").next();
             if let Some(json) = piece.and_then(|(_, event)| spoil(&event)) {
                 relay.put(Event::parse(&json).unwrap());
             }

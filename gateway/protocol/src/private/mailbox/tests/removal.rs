@@ -97,7 +97,7 @@ fn a_long_hand_over_with_a_gap_pauses_its_reader() {
     world.remove(REMOVED);
     world.visit(ADMIN);
     for relay in world.relays.values_mut() {
-        relay.events.retain(|(_, slot), _| slot != "1");
+        relay.events.retain(|(_, slot), _| slot != "s01");
     }
     let secret = world.write(MEMBER, "secret");
     visits(&mut world, &[MEMBER, REMOVED]);

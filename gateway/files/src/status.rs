@@ -149,25 +149,27 @@ impl Files {
         unposted.count() as u64
     }
 
-    /// Asks the neighbors, or all members, about the files that depend on this gateway: its own, and orphans.
+    /// Asks the neighbors about the files that depend on this gateway: its own, and orphans. All members are asked
+    /// about its copies too, because their keeper may have left.
     pub async fn copies_in_topic(&self, topic: &TopicName, scope: MemberScope) -> Copies {
-        let copies = self.copies(topic, &self.dependent_files(topic), scope).await;
+        let copies = self.copies(topic, &self.dependent_files(topic, scope), scope).await;
         if copies.only_here == 0
             || self.services.peers.members(topic, MemberScope::Neighbors).is_empty()
         {
             return copies;
         }
         sleep(NEIGHBOR_DELAY).await;
-        self.copies(topic, &self.dependent_files(topic), scope).await
+        self.copies(topic, &self.dependent_files(topic, scope), scope).await
     }
 
-    fn dependent_files(&self, topic: &TopicName) -> Vec<Local> {
+    fn dependent_files(&self, topic: &TopicName, scope: MemberScope) -> Vec<Local> {
         let mut files = Vec::new();
         for (hash, entry) in self.catalog.lock().entries() {
             let Some(place) = entry.place(topic) else { continue };
             let is_of_other_topic =
                 !place.has_entered && entry.verdict.places.iter().any(|other| other.has_entered);
-            if entry.size.is_some() && entry.reason() != Reason::Copy && !is_of_other_topic {
+            let is_asked_for = entry.reason() != Reason::Copy || matches!(scope, MemberScope::All);
+            if entry.size.is_some() && is_asked_for && !is_of_other_topic {
                 files.push(Local::of(hash, entry));
             }
         }

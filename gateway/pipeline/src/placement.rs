@@ -235,6 +235,11 @@ impl Placing<'_> {
         let unusual =
             || Remark::of(self.event, &placement, &self.routing.private, self.way.received_at);
         let remark = match (answer, placement.audience) {
+            (_, Audience::Private)
+                if self.client().is_some() && crate::files::names_too_many(self.event) =>
+            {
+                unusual().or(Some(Remark::TooManyFiles))
+            }
             (Some((None, remark)), _) => remark,
             (Some((Some(_), remark)), _) => unusual().or(remark),
             _ if self.is_request() => self.remark_on_request(&placement),

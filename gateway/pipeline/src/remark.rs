@@ -4,7 +4,7 @@ use std::fmt;
 
 use nostr_gateway_protocol::{Event, TopicName, frame::MAX_EPHEMERAL_BYTES, kinds};
 
-use super::{Audience, Awaited, LocalReason, Placement, PrivateTopics};
+use super::{Audience, Awaited, LocalReason, Placement, PrivateTopics, files::MAX_PER_NOTE};
 
 /// The text of an `OK true`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +28,8 @@ pub enum Remark {
     VersionsRemain,
     /// It is public, and links a file at a loopback address.
     LocalLink,
+    /// It is private, and names more files than members fetch.
+    TooManyFiles,
 }
 
 impl Remark {
@@ -87,8 +89,15 @@ impl fmt::Display for Remark {
             Self::VersionsRemain => f.write_str(
                 "older versions may remain elsewhere: the request names no address (a tag)",
             ),
-            Self::LocalLink => f.write_str("warning: others cannot open its link to this machine; files are shared only in private topics"),
-Self::NotShared => f.write_str("stored here only"),
+            Self::LocalLink => f.write_str(
+                "warning: others cannot open its link to this machine; files are shared only in \
+                 private topics",
+            ),
+            Self::TooManyFiles => write!(
+                f,
+                "warning: members get only its first {MAX_PER_NOTE} files; post the others in another note"
+            ),
+            Self::NotShared => f.write_str("stored here only"),
             Self::Awaits(Awaited::Target) => f.write_str(
                 "stored here only: it answers an event that may be private, so it waits until that \
                  event arrives; see `nostr-gateway waiting`",

@@ -121,6 +121,20 @@ async fn open_gateway() -> Gateway {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_note_with_more_files_than_members_fetch_gets_a_warning() {
+    let at = open_gateway().await;
+    run(&at, "topic create den --private").await;
+    let mut client = RawClient::connect(&at.topic_url("den")).await;
+    for count in [32, 33] {
+        let links = (0..count).map(|n| format!("http://{}/{n:064x}.jpg", at.relay));
+        let album = events::note(&Keys::generate(), &Vec::from_iter(links).join(" "));
+        let (is_stored, why) = client.publish(&album).await;
+        assert!(is_stored, "{why}");
+        assert_eq!(why.contains("only its first 32 files"), count == 33, "{why}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_file_has_the_readers_of_its_uploaders_note() {
     let at = open_gateway().await;
     let (guest, outsider) = (add_guest(&at, "den").await, add_guest(&at, "attic").await);

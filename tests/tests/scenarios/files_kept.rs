@@ -87,6 +87,19 @@ async fn a_held_note_keeps_an_expired_upload_until_its_review() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_cannot_retire_with_the_last_copy_of_a_member_that_has_left() {
+    let admin = home(None).await;
+    let leaver = small_member(&admin, 2).await;
+    let file = File::picture("a");
+    file.share(&leaver, &Keys::generate(), "den").await;
+    file.wait_until_served(&admin, &[]).await;
+    run(&leaver, "topic leave den").await;
+    let result = admin.command(&["can-retire", "--json"]).await;
+    let reply: Value = serde_json::from_str(&result.stdout).unwrap();
+    assert_eq!(reply["topics"][0]["files"]["only_here"], 1, "{reply}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_keeps_the_newest_files_and_takes_over_those_of_an_owner() {
     let old = home(None).await;
     let keys = Keys::generate();

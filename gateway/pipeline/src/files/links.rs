@@ -8,7 +8,7 @@ use url::{Host, Url};
 use super::FileHash;
 
 /// Further hashes in a note are ignored.
-const MAX_PER_NOTE: usize = 32;
+pub(crate) const MAX_PER_NOTE: usize = 32;
 
 const HASH_CHARS: usize = 64;
 /// Deletion requests, reposts and reports. Their authors only repeat what others wrote.
@@ -46,6 +46,15 @@ pub(super) fn texts(event: &Event) -> impl Iterator<Item = &str> {
 
 /// The files that an event names: in links, `imeta` tags (NIP-92) and `x` tags (NIP-94).
 pub fn named_by(event: &Event) -> BTreeSet<FileHash> {
+    first_named(event, MAX_PER_NOTE)
+}
+
+/// Whether [`named_by`] leaves out a file.
+pub(crate) fn names_too_many(event: &Event) -> bool {
+    first_named(event, MAX_PER_NOTE + 1).len() > MAX_PER_NOTE
+}
+
+fn first_named(event: &Event, max: usize) -> BTreeSet<FileHash> {
     let mut named = BTreeSet::new();
     if REPEATING_KINDS.contains(&event.kind) {
         return named;
@@ -55,7 +64,7 @@ pub fn named_by(event: &Event) -> BTreeSet<FileHash> {
     let in_links = texts(event).flat_map(links).map(|(_, hash)| hash);
     for hash in in_tags.chain(in_links) {
         named.insert(hash);
-        if named.len() == MAX_PER_NOTE {
+        if named.len() == max {
             break;
         }
     }

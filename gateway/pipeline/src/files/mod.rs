@@ -15,7 +15,7 @@ pub use facts::{
     Upload,
 };
 pub use link_secret::LinkSecret;
-pub(crate) use links::links_loopback;
+pub(crate) use links::{MAX_PER_NOTE, links_loopback, names_too_many};
 pub use links::{has_web_link, hash_in, named_by};
 
 use crate::PeerId;

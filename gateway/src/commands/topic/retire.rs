@@ -24,7 +24,7 @@ pub struct Retirement {
     topics: Vec<TopicCopies>,
     /// Events that wait for a review, a job or a delivery.
     waiting_events: u64,
-    /// Uploads that no note names. They do not decide the answer.
+    /// Uploads that are in no topic. They do not decide the answer.
     unposted_files: u64,
 }
 
@@ -36,7 +36,6 @@ struct TopicCopies {
     events: u64,
     /// How many of them the neighbor lacks that has most. `None` if no neighbor could be compared.
     events_lacked: Option<u64>,
-    /// Of the files of this gateway's users, and of removed members.
     files: Copies,
 }
 
@@ -122,7 +121,7 @@ impl Command for CanRetire {
 
     fn text(&self, reply: &Retirement) -> String {
         let verdict = if reply.can_retire {
-            "yes: the private topics lose no note and no file without this gateway"
+            "yes: other members have all notes and files of the private topics, and keep the files of your users"
         } else if reply.topics.is_empty() {
             "no: this gateway has no private topic, so no member keeps anything for it"
         } else {
@@ -149,11 +148,15 @@ impl Command for CanRetire {
         }
         if reply.unposted_files > 0 {
             lines.push(format!(
-                "{} in no stored note, and so only here",
+                "{} in no private topic, and so only here",
                 files_are(reply.unposted_files)
             ));
         }
-        lines.push("not checked: direct messages and public events; `nostr-gateway backup` saves everything".to_owned());
+        lines.push(
+            "not checked: the members' size limits, and events outside these topics, like direct messages; \
+             `nostr-gateway backup` saves those"
+                .to_owned(),
+        );
         lines.join("\n") + "\n"
     }
 }

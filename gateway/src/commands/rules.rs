@@ -100,6 +100,8 @@ pub struct Changed {
     disconnected: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     was_banned: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    was_allowed: Option<bool>,
 }
 
 impl Changed {
@@ -110,7 +112,14 @@ impl Changed {
             RuleTarget::Address(network) => Target::Address(network),
             RuleTarget::Peer(peer) => Target::Peer(peer.to_string()),
         };
-        Self { target, already, deleted: None, disconnected: None, was_banned: None }
+        Self {
+            target,
+            already,
+            deleted: None,
+            disconnected: None,
+            was_banned: None,
+            was_allowed: None,
+        }
     }
 }
 
@@ -138,7 +147,8 @@ impl Command for Ban {
                 key.npub()
             )));
         }
-        let reply = Changed::new(target, target.is_banned(&moderator.moderation.rules()));
+        let before = moderator.moderation.rules();
+        let reply = Changed::new(target, target.is_banned(&before));
         let effects = moderator.ban(gateway.actor, target, reason).await?;
         let disconnected = match (target, gateway.gossip()) {
             (RuleTarget::Peer(peer), Ok(gossip)) => gossip.disconnect(peer),
@@ -147,6 +157,7 @@ impl Command for Ban {
         Ok(Changed {
             deleted: Some(effects.deleted),
             disconnected: Some(disconnected as u64),
+            was_allowed: Some(target.is_allowed(&before)),
             ..reply
         })
     }
@@ -158,6 +169,11 @@ impl Command for Ban {
 
     fn page_role(&self) -> Option<Role> {
         Some(Role::Operator)
+    }
+
+    fn advice(&self, reply: &Changed) -> Option<String> {
+        let text = "this has also ended its `allow`, which `unban` does not bring back";
+        (reply.was_allowed == Some(true)).then(|| text.to_owned())
     }
 
     fn text(&self, Changed { target, already, deleted, disconnected, .. }: &Changed) -> String {

@@ -72,8 +72,10 @@ impl OwnerService {
     async fn publish_event(&self, event: Event, origin: Origin, app: ClientApp) -> PublishResult {
         let (routing, now) = (&self.setup.routing, unix_now());
         let (id, author, kind) = (event.id, event.pubkey, event.kind);
+        let is_passed_on = routing.has_default()
+            || self.outbox().config.enabled && self.setup.store.owners().contains(&author);
         let refusal_of_protected =
-            (!self.setup.store_protected && routing.has_default()).then_some(PROTECTED);
+            (!self.setup.store_protected && is_passed_on).then_some(PROTECTED);
         let has_private_topics =
             origin.viewer().is_some_and(|viewer| !viewer.private_topics().is_empty());
         // Before the pipeline asks the author to authenticate in vain.

@@ -231,6 +231,12 @@ impl OwnerService {
                 .any(|deferred| deferred.id == id && deferred.sharing.topics.is_empty());
         let local = match (remark, audience) {
             _ if !deliveries.is_empty() => None,
+            // It may have been sent before the pause, which the topic's own line names.
+            (Some(Remark::Undeliverable(why)), _)
+                if topics.iter().any(|topic| topic.paused.as_deref() == Some(why)) =>
+            {
+                None
+            }
             (Some(Remark::Local(reason)), _) if !has_no_way_out => {
                 Some((reason.name(), reason.text()))
             }

@@ -1,6 +1,9 @@
 //! Describes what events wait for, since when, and what ends each wait.
 
-use std::{collections::HashMap, fmt};
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,7 +16,7 @@ use crate::{
     clock::unix_now,
     commands::format::duration,
     pipeline::{Awaited, StoreError, problems::argument},
-    protocol::EventId,
+    protocol::{EventId, TopicName},
     store::{
         owners::deliveries::{Channel, DeliveryState, Destination},
         waiting::{Wait, WaitingEvent},
@@ -78,6 +81,16 @@ pub struct WaitingEvents {
     pub events: Vec<WaitStatus>,
     /// The deliveries that have failed and were not dismissed, also to relays of other people. Newest first.
     pub failed: Vec<DeliveryStatus>,
+    /// Private topics keep no queue, so their events are not listed one by one.
+    #[serde(default)]
+    pub topics: Vec<TopicWait>,
+}
+
+/// A private topic whose new events stay here for now.
+#[derive(Serialize, Deserialize)]
+pub struct TopicWait {
+    pub name: TopicName,
+    pub reason: String,
 }
 
 impl OwnerService {
@@ -105,7 +118,24 @@ impl OwnerService {
         let mut failed = self.setup.store.deliveries().undelivered().await?;
         failed.retain(|delivery| delivery.state == DeliveryState::Failed);
         let failed = failed.into_iter().take(MAX_LISTED).map(describe).collect();
-        Ok(WaitingEvents { total, events, failed })
+        Ok(WaitingEvents { total, events, failed, topics: self.topic_waits().await? })
+    }
+
+    /// The private topics that are paused, or whose mail has not left.
+    async fn topic_waits(&self) -> Result<Vec<TopicWait>, StoreError> {
+        let private = &self.setup.routing.private;
+        let mut waits = Vec::new();
+        for name in private.names().into_iter().filter(|name| private.is_joined(name)) {
+            if let Some(pause) = private.pause(&name) {
+                waits.push(TopicWait { name, reason: pause.to_owned() });
+            } else if let Ok(mailbox) = self.setup.gossip.mailbox(&name) {
+                let status = mailbox.status(&BTreeMap::new()).await?;
+                if status.waiting_mail().next().is_some() {
+                    waits.push(TopicWait { name, reason: status.summary });
+                }
+            }
+        }
+        Ok(waits)
     }
 
     /// The waits of all events or of one, except for streams.

@@ -49,7 +49,7 @@ async fn bans_apply_at_once_and_are_shared_with_nip_86() {
 
     let reason = "spam\n\u{1b}[2J";
     let banned = run(&gateway, &["ban", &npub, "--reason", reason]).await;
-    assert_eq!(banned, json!({ "key": key, "already": false, "deleted": 1, "disconnected": 0 }));
+    assert_eq!(banned, json!({ "key": key, "already": false, "deleted": 1, "disconnected": 0, "was_allowed": false }));
     client.publish_rejected(&note, "blocked").await;
     assert!(client.stored_ids(&[json!({})]).await.is_empty());
     let line = gateway.log_line(SOON, |line| line.contains(&format!("banned key {key}"))).await;
@@ -119,6 +119,10 @@ async fn allow_and_unallow_change_the_access_list() {
     assert_eq!(send(&gateway, json!({ "command": "banned" })).await["allowed"][0]["key"], key);
     gateway.command(&["unallow", &key]).await.assert_success();
     client.closed().await;
+
+    gateway.command(&["allow", &key]).await.assert_success();
+    let banned = gateway.command(&["ban", &key]).await;
+    assert!(banned.stderr.contains("also ended its `allow`"), "{banned:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

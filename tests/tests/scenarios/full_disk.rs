@@ -156,6 +156,21 @@ async fn a_full_disk_is_logged_once_and_recovery_is_automatic() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
+async fn a_restore_without_room_blames_the_disk_and_not_the_backup() {
+    let source = GatewayBuilder::new(GATEWAY, "A").start().await;
+    let mut client = RawClient::connect(&source.url()).await;
+    let keys = Keys::generate();
+    for n in 0..30 {
+        client.publish_accepted(&note(&keys, n)).await;
+    }
+    let file = crate::problems::support::backup(&source, "").await;
+    let target = GatewayBuilder::new(GATEWAY, "B");
+    let _disk = SmallDisk::mount(&target.data_dir(), "2m");
+    target.command(&["restore", &file]).await.assert_fails(1, &["cannot copy", "disk is full"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn deleting_events_frees_space_on_a_full_disk() {
     let builder = GatewayBuilder::new(GATEWAY, "A");
     let disk = SmallDisk::mount(&builder.data_dir(), "40m");

@@ -23,6 +23,19 @@ async fn wait_until_exactly(relay: &ScriptedRelay, expected: &[&Event]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_owners_protected_note_is_refused_also_without_a_default_topic() {
+    let owner = Keys::generate();
+    let gateway = builder("gateway")
+        .set("topics", "default", "[]")
+        .set("relay", "owners", &format!("['{}']", npub(&owner)))
+        .set("outbox", "enabled", "true")
+        .start()
+        .await;
+    let mut client = RawClient::connect_as(&gateway.url(), &[&owner]).await;
+    client.publish_rejected(&event(&owner, 1, "protected", &[&["-"]], now()), "blocked").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn notes_reach_write_relays_and_mentioned_users_also_after_a_crash() {
     let start = || ScriptedRelay::start(Script::default());
     let (own, mut theirs, unused) = (start().await, start().await, start().await);

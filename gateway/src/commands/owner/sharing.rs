@@ -132,15 +132,18 @@ impl Command for Waiting {
         None
     }
 
-    fn text(&self, WaitingEvents { total, events, failed }: &WaitingEvents) -> String {
+    fn text(&self, WaitingEvents { total, events, failed, topics }: &WaitingEvents) -> String {
         let mut text = String::new();
         for event in events {
             text += &format!("{}\n  {}\n", event.id, escaped(&event.to_string()));
         }
         match total - events.len() {
-            _ if *total == 0 => text += "no event is waiting\n",
+            _ if *total == 0 && topics.is_empty() => text += "no event is waiting\n",
             0 => {}
             more => text += &format!("and {more} more\n"),
+        }
+        for topic in topics {
+            text += &format!("private topic {}: {}\n", topic.name, topic.reason);
         }
         if !failed.is_empty() {
             text += "\nfailed deliveries, newest first:\n";

@@ -336,8 +336,8 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
         if ALLOW && let Some(warning) = room::warning(&reply.origin) {
             return Some(warning);
         }
-        let text = "Warning: ws:// is not encrypted. Without relay.url, this is the port for phones, which is open now; \
-                    `nostr-gateway phone off` closes it.";
+        let text = "Warning: ws:// is not encrypted. If relay.url is not set, this command has opened the port for \
+                    phones; `nostr-gateway phone off` closes it.";
         reply.url.as_ref().filter(|url| url.starts_with("ws://")).map(|_| text.to_owned())
     }
 }

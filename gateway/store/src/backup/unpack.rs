@@ -43,7 +43,11 @@ pub fn unpack(
         size = of;
         progress(done, of)
     });
-    let events = events.map_err(|error| error.map_or(BackupError::GivenUp, no_backup))?;
+    let events = events.map_err(|error| match error {
+        None => BackupError::GivenUp,
+        Some(error) if is_about_the_disk(&error) => uncopied(error),
+        Some(error) => no_backup(error),
+    })?;
     // Check the copy and not the file, because the copy is what will be used.
     let damaged = |why: String| BackupError::Damaged { path: file.to_owned(), why };
     let finding = damage::first_finding(&copy, "integrity_check");
@@ -114,6 +118,12 @@ fn can_read(file: &Path) -> io::Result<()> {
     #[cfg(unix)]
     rustix::fs::access(file, rustix::fs::Access::READ_OK)?;
     Ok(())
+}
+
+/// Whether a copy has failed for a reason that says nothing about the backup.
+fn is_about_the_disk(error: &rusqlite::Error) -> bool {
+    use rusqlite::ErrorCode::{DiskFull, SystemIoFailure};
+    matches!(error.sqlite_error_code(), Some(DiskFull | SystemIoFailure))
 }
 
 /// Accepts a database if this version knows all of its migrations: it may be older, but not newer.

@@ -149,6 +149,7 @@ const LIBRARIES: &[Library] = &[
             "timeline",
             "reposts, quotes and mutes",
             "private notes",
+            "offline",
             "off and many follows",
         ]],
         configure: identity,

@@ -1,11 +1,15 @@
 // The timeline on the gateway's page, read from another local relay.
 import assert from "node:assert/strict";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
-import { now, url as otherRelay } from "./harness.mjs";
+import { Relay } from "nostr-tools/relay";
+import { now, within } from "./harness.mjs";
 import { Gateway, assertLayout, browser, checker, note, press, publishAt, sees, stored, tab } from "./page-setup.mjs";
 
 const [ada, bob, cleo, eve] = Array.from({ length: 4 }, generateSecretKey);
-const home = await new Gateway("home").start();
+const home = await new Gateway("home", "outbox.allow_private_relays = true").start();
+// The runner's gateway cannot stay stopped.
+const other = await new Gateway("other", "topics = { join = [], default = [] }").start();
+const otherRelay = other.url;
 const page = await tab(await browser.newContext(), await home.run("open", "--print"), ada);
 const dialog = page.getByRole("dialog");
 const check = checker(page);
@@ -65,8 +69,8 @@ await check("reposts, quotes and mutes", async () => {
 });
 
 await check("private notes", async () => {
-    async function assertPrivate(within, topics) {
-        const item = note(within, "a secret");
+    async function assertPrivate(place, topics) {
+        const item = note(place, "a secret");
         await item.getByText("Private", { exact: true }).waitFor();
         assert.deepEqual(await item.locator("a, button").allTextContents(), topics);
     }
@@ -83,6 +87,33 @@ await check("private notes", async () => {
     await page.reload();
     await note(page, "a secret").getByText("Private", { exact: true }).waitFor();
     assert.equal(await note(page, "a secret").getByRole("button").count(), 0);
+});
+
+await check("offline", async () => {
+    await home.publish(ada, { kind: 10002, tags: [["r", otherRelay]] });
+    await other.stop();
+    await page.reload();
+    await note(page, "a mention").waitFor();
+    await page.getByLabel("Search notes").fill("heron");
+    await press(page, "Search");
+    await sees(page, "Found 1.");
+    assert.deepEqual(await texts(), ["<b>a heron</b>"]);
+    await press(note(page, "a heron"), /^Reply/);
+    await dialog.getByLabel("Your reply").fill("Written offline");
+    await press(dialog, "Send reply");
+    await note(dialog, "Written offline").waitFor();
+    await press(dialog, "Close");
+    await page.getByLabel("Search notes").fill("");
+    await note(page, "in the open").waitFor();
+
+    await other.start();
+    const relay = await Relay.connect(otherRelay);
+    const arrival = new Promise((resolve) => {
+        relay.subscribe([{ kinds: [1] }], { onevent: ({ content }) => content === "Written offline" && resolve() });
+    });
+    // The outbox's backoff grows with the outage, which is longer on a busy machine.
+    await within(60_000, "the reply at the relay", arrival);
+    relay.close();
 });
 
 await check("off and many follows", async () => {

@@ -64,7 +64,11 @@ await check("first visit", async () => {
     assert.equal(await page.evaluate(() => navigator.clipboard.readText()), first.url);
     await press(page, "Publish a test note");
     await sees(page, "Read back, as your client would");
-    assert.equal((await stored(`${first.url}/topic/global`, { kinds: [1] })).length, 1);
+    const notes = await stored(`${first.url}/topic/global`, { kinds: [1] });
+    assert.equal(notes.length, 1);
+    // The gateway reads its clock for the tag first, and then for `created_at`.
+    const lifetime = notes[0].tags.find(([name]) => name === "expiration")?.[1] - notes[0].created_at;
+    assert.ok(lifetime > 570 && lifetime <= 600, `the test note expires after ${lifetime} s`);
     const loaded = await page.evaluate(() => performance.getEntries().filter((entry) => entry.transferSize));
     assert.ok(loaded.length > 10 && loaded.every((entry) => entry.name.startsWith(first.page)));
     assert.ok(loaded.reduce((bytes, entry) => bytes + entry.transferSize, 0) <= 260_000);

@@ -645,6 +645,7 @@ async fn events_of_every_size_and_in_any_number_arrive() {
 
     let overhead = event(20_001, "").json().len();
     let longest = event(20_001, &"x".repeat(MAX_EPHEMERAL_BYTES - overhead));
+    assert_eq!(longest.json().len(), 100_000, "the size that the README promises");
     assert_eq!(a.publish(&longest).await, Outcome::Ephemeral);
     let passed = timeout(Duration::from_secs(30), ephemerals.recv()).await.unwrap().unwrap();
     assert_eq!(passed.event.id, longest.id);

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     GATEWAY,
     common::sync::{SOON, held, notes},
+    obsolete_copies::has,
     sync::knowing,
 };
 
@@ -137,6 +138,11 @@ async fn nothing_private_is_asked_for_or_answered() {
     publish(&holder, "cats", &public).await;
     holder.command(&["topic", "create", "attic", "--private"]).await.assert_success();
     publish(&holder, "attic", std::slice::from_ref(&hidden)).await;
+    let imported = events::note(&secret, "imported without topics");
+    let file = holder.config_file().with_extension("jsonl");
+    std::fs::write(&file, events::json(&imported)).unwrap();
+    holder.command(&["import", file.to_str().unwrap(), "--no-topics"]).await.assert_success();
+    assert!(has(&holder.url(), &imported).await);
 
     let asker = start_beside(builder("asker", &["town"]), &[&holder]).await;
     asker.command(&["topic", "create", "den", "--private"]).await.assert_success();
@@ -149,7 +155,9 @@ async fn nothing_private_is_asked_for_or_answered() {
 
     RawClient::connect(&asker.topic_url("den")).await.stored_ids(&[by_id(&at_url)]).await;
     let mut client = RawClient::connect(&asker.url()).await;
-    for filter in [by_id(&tagged), by_id(&mentioned), profile_of(&secret), by_id(&hidden)] {
+    for filter in
+        [by_id(&tagged), by_id(&mentioned), profile_of(&secret), by_id(&hidden), by_id(&imported)]
+    {
         client.stored_ids(&[filter]).await;
     }
     // Lookups are answered in order.

@@ -189,11 +189,22 @@ async fn the_timeline_is_complete_local_and_follows_the_list() {
     settled_timeline(&gateway).await;
     let removed = gateway.command_after_edit(&["owner", "remove", on[2]]).await;
     assert!(removed.stdout.contains("their timeline runs until"), "{removed:?}");
+    gateway.command_after_edit(&["owner", "add", on[2]]).await.assert_success();
     gateway.command_after_edit(&["timeline", "off"]).await.assert_success();
     assert_eq!(
         gateway.command_after_edit(&["timeline", "status", "--json"]).await.json()["state"],
         "off"
     );
+
+    // The events, the owner and the outbox stay.
+    let owners = gateway.command_after_edit(&["owner", "list", "--json"]).await.json();
+    assert!(owners["owners"].to_string().contains(on[2]), "{owners}");
+    let after_off = events::note(&owner, "without a timeline");
+    send(&gateway.url(), &after_off).await;
+    relay_gets(&own, &after_off).await;
+    for event in [&mine, &mention, &note, &parent, &name, &later] {
+        assert!(has(&gateway.url(), event).await, "{}", events::json(event));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::GATEWAY;
+use crate::{GATEWAY, private_topics};
 
 const HTML: (&str, &str) = ("Accept", "text/html,*/*;q=0.8");
 /// Makes a request one from another machine.
@@ -50,6 +50,7 @@ async fn only_browsers_get_the_page_and_only_while_it_is_on() {
     assert!(page.body.starts_with("<!doctype html>"), "{page:?}");
     let policy = page.header("content-security-policy").unwrap();
     assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
+    assert!(policy.contains("; connect-src 'self';"), "it publishes nowhere else: {policy}");
     assert!(policy.ends_with("img-src 'self' blob:"), "{policy}");
     assert_eq!(page.header("vary"), Some("Accept"));
     assert!(http::get(&gateway.relay, "/").await.body.starts_with("This is a Nostr relay"));
@@ -181,6 +182,37 @@ async fn a_relay_for_other_machines_shows_its_status_only_to_a_session() {
         assert!(
             json_of(&post(&gateway, "overview", &session, &json!({})).await)["status"].is_object()
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_name_of_a_peer_reaches_no_other_member() {
+    let admin = private_topics::home(None).await;
+    let invite = private_topics::invite(&admin, false).await;
+    let member = private_topics::joined("B", None, &invite).await;
+    let origin = format!("http://{}", admin.relay);
+    let (cookie, key) = sign_in(&admin, &origin).await;
+    let session = [("Origin", &*origin), ("Cookie", &*cookie), ("X-Session-Key", &*key)];
+    // With a space, so that no key or id contains it by chance.
+    let name = "the slow laptop";
+    let request = json!({ "command": "peer_name", "peer": member.endpoint, "name": name });
+    assert_eq!(post(&admin, "command", &session, &request).await.status, 200);
+    let members = ["topic", "members", "den", "--json"];
+    let shown = admin.command(&members).await.json();
+    assert!(shown.to_string().contains(name), "{shown}");
+
+    // The member gets a roster that was written after the naming.
+    let epoch = private_topics::epoch(&admin).await;
+    admin.command(&["topic", "rotate", "den"]).await.assert_success();
+    private_topics::reaches_epoch(&member, epoch + 1).await;
+    for command in [
+        &members[..],
+        &["topic", "show", "den", "--json"],
+        &["peers", "--json"],
+        &["status", "--json"],
+    ] {
+        let shown = member.command(command).await.json();
+        assert!(!shown.to_string().contains(name), "{command:?}: {shown}");
     }
 }
 

@@ -77,6 +77,8 @@ impl Workshop {
                 command.env_remove(name);
             }
         }
+        // With the developer's own flags, `plugin build` would keep this machine's paths.
+        command.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
         command.env("NOSTR_GATEWAY_CONFIG", self.gateway.config_file());
         command.env("NOSTR_GATEWAY_DATA_DIR", self.gateway.data_dir());
         let mut child = Child::spawn(script.lines().next().unwrap_or_default(), command);
@@ -139,6 +141,14 @@ async fn wasm_toolchain_the_plugin_guide_works_as_written() {
     }
     let folder = workshop.work().join("few-hashtags");
     assert_eq!(fs::read_to_string(folder.join("golden.txt")).unwrap().lines().count(), 5);
+    let component = fs::read(folder.join("few-hashtags.wasm")).unwrap();
+    let component = String::from_utf8_lossy(&component);
+    let home = std::env::home_dir().unwrap();
+    let cargo_home = std::env::var_os("CARGO_HOME").map_or(home.join(".cargo"), PathBuf::from);
+    for place in [workshop.work(), home, cargo_home] {
+        let prefix = format!("{}/", place.display());
+        assert!(!component.contains(&prefix), "the component has a path in {prefix}");
+    }
 
     let gateway = workshop.gateway.clone().start().await;
     let after = after.join("\n").replace("127.0.0.1:4869", &gateway.relay);

@@ -153,6 +153,18 @@ async fn a_cache_at_the_address_is_remembered_and_a_held_note_survives_a_crash()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_owners_first_note_from_a_new_client_is_shared_at_once() {
+    let (gateway, owner) = (builder("gateway").start().await, Keys::generate());
+    gateway.add_owner(&owner).await;
+    let first = note(&owner, "first");
+    let mut client = page(&gateway, "127.0.0.1").await;
+    assert_eq!(client.publish(&first).await, (true, String::new()));
+    // No polling: another author's first note enters the topic only five seconds after its OK.
+    let location = locate(&gateway, &first).await;
+    assert_eq!(location["topics"][0]["name"], "town", "{location}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cached_copy_does_not_make_a_private_note_public() {
     let owner = Keys::generate();
     let builder = builder("gateway").set("relay", "owners", &format!("['{}']", npub(&owner)));

@@ -122,7 +122,7 @@ enum Command {
     /// Open the web page of the running gateway, signed in
     ///
     /// Prints a link that works once, and starts your browser with it. Without such a link, the page cannot
-    /// change anything.
+    /// manage the gateway.
     Open(open::OpenArgs),
     /// Show this gateway's endpoint and its connected peers
     Peers(Output),

@@ -13,8 +13,8 @@ use crate::commands::{
 pub enum PhoneCommand {
     /// Listen on the local network, now and after every restart, and show the URL with its QR code
     ///
-    /// Only a client that authenticates as an owner is served there. It can then do what a client on this
-    /// machine can. The traffic is not encrypted.
+    /// Only owners and guests are served there, after they have authenticated. An owner can do what a client on
+    /// this machine can. The traffic is not encrypted.
     On(Printed<PhoneOn>),
     /// Stop listening on the local network, and disconnect the phones
     Off(Output),

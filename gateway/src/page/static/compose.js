@@ -138,7 +138,7 @@ export function composer(place, posted, parent) {
 		return place.room && mode.value === "chat" ? { kind: CHAT, group: [["h", place.room]] } : { kind: NOTE, group: [] };
 	}
 	const audience = !place.topic
-		? "Public, in your default topics. The outbox, if on, sends it to relays."
+		? "Public. It goes to any default topics, and by the outbox, if on, to relays."
 		: place.isPrivate
 			? ["Private: for the members of ", bdi(place.topic), ", and their guests and readers."]
 			: ["Public, in ", bdi(place.topic), "."];

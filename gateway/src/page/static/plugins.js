@@ -270,7 +270,7 @@ export function plugins({ overview, refresh }) {
 		table(
 			["Plugin", "State", "Verdicts since the start", ""],
 			all.map(cells),
-			"No plugin is installed, so all valid events pass.",
+			"No plugin is installed.",
 		),
 	);
 	const shipped = region((/** @type {Reply.ShippedPlugin[]} */ all) => [

@@ -96,7 +96,7 @@ export function start(context) {
 						card(
 							"A second machine",
 							p(
-								"Start a gateway there. Gateways in the same topic find each other, and then have the same notes. If they do not, open the topic under ",
+								"Start a gateway there. Gateways in the same topic find each other, and then exchange notes. If they do not, open the topic under ",
 								link("topics", "Topics"),
 								", and give the other gateway its link.",
 							),

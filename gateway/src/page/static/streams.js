@@ -55,7 +55,7 @@ function askToAdd(topics, refresh) {
 	}
 	confirm(
 		"Add a stream",
-		"A stream copies events between another relay and this gateway. That relay learns your IP address. Without a topic, received events stay on this gateway, and all public ones are sent.",
+		"A stream copies events between another relay and this gateway. That relay learns your IP address. Without a topic, received events enter none, and all public events are sent.",
 		"Add",
 		async ({ url, direction, topic, history, kinds, context }) => {
 			if (!/^[\d\s,]*$/.test(kinds)) throw new Error("Kinds are numbers, like 0, 1, 7.");

@@ -109,6 +109,8 @@ impl GatewayCore {
         let (chain, hidden) = (plugins.clone(), store.clone());
         let started = tasks::blocking(move || chain.start_hiding(hidden)).await;
         started.flatten().context("cannot start the plugins")?;
+        let saved = store.set_limits_fingerprint(limits_fingerprint(config)).await;
+        saved.context("cannot save the fingerprint of the limits")?;
         // Only now, because plugins name known authors, and a change of these costs a scan.
         store.start_maintenance(&config.retention)?;
         let routing = Arc::new(Routing::new(routes(config), joined.clone(), private.clone()));
@@ -260,8 +262,7 @@ impl RulesFingerprint {
         let mut hash = DefaultHasher::new();
         // A new version may decide differently.
         let version = env!("CARGO_PKG_VERSION");
-        let settings = (version, &config.limits, &config.retention, config.storage.max_bytes);
-        let settings = (settings, &config.budget, &config.topic_budget);
+        let settings = (version, &config.limits, limits_fingerprint(config));
         format!("{settings:?}").hash(&mut hash);
         let (plugins, _) = plugins::dir(&config.plugins, data_dir.path());
         let grants = data_dir.path().join(plugins::package::grants::FILE_NAME);
@@ -278,6 +279,15 @@ impl RulesFingerprint {
         let saved = self.store.set_rules_fingerprint(hash.finish().cast_signed());
         saved.context("cannot save the fingerprint of the rules")
     }
+}
+
+/// Changes with the settings by which stored events are removed.
+fn limits_fingerprint(config: &Config) -> u64 {
+    let limits =
+        (&config.retention, config.storage.max_bytes, &config.budget, &config.topic_budget);
+    let mut hash = DefaultHasher::new();
+    format!("{limits:?}").hash(&mut hash);
+    hash.finish()
 }
 
 async fn load_plugins(

@@ -96,6 +96,7 @@ impl App {
             discovery: config.discovery.clone(),
             owners: owners.clone(),
             sites,
+            trusted_origins: config.relay.trusted_origins.clone(),
             phone: ports.phone,
             proxy_listen: banner.proxy.clone(),
             has_tls: !config.tls.listen.is_empty(),
@@ -287,7 +288,6 @@ impl<'a> Startup<'a> {
             metrics: metrics.clone(),
             tasks: upstreams.clone(),
         });
-        store.restart_backfills_if_limit_is_raised().await.context("cannot start the streams")?;
         streams.apply(&config.upstream).await.context("cannot start the streams")?;
         upstreams.spawn("streams", streams.clone().run(upstreams.token().clone()));
         Ok(streams)

@@ -53,7 +53,8 @@ section! {
     #[derive(Default)]
     RetentionConfig [["retention"]] {
         /// The kinds that the rule covers. If empty, all but profiles, follow lists, deletions, requests to
-        /// vanish, relay lists and inbox cards (0, 3, 5, 62, 10002 and 30050).
+        /// vanish, relay lists and inbox cards (0, 3, 5, 62, 10002 and 30050), and the reports and mute lists of
+        /// moderators and listed keys.
         #[serde(default)]
         kinds: Vec<u16>, Numbers(0, 65_535);
         /// The topic that the rule covers; empty for all events.
@@ -85,6 +86,9 @@ max_bytes = 2000000000
 /// requests to delete and to vanish, because they must stay in effect. Only a rule that lists these kinds
 /// covers them.
 pub const EXEMPT: [u16; 6] = [0, 3, 5, 62, 10_002, nostr_gateway_protocol::inbox::CARD];
+
+/// Reports and mute lists. A rule without `kinds` spares those of admitted people, because moderation rests on them.
+pub(crate) const MODERATION: [u16; 2] = [1_984, 10_000];
 
 impl RetentionConfig {
     pub fn covers(&self, kind: u16) -> bool {

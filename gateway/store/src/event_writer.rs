@@ -16,7 +16,8 @@ use crate::{Store, discarded, read, tag_index::TagIndex, write, write::queue::Wr
 
 impl EventWriter for Store {
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
-        if self.retention_filter.refuses(event, topics, self.owners(), unix_now) {
+        let authors = self.memory.budgets.authors();
+        if self.retention_filter.refuses(event, topics, self.owners(), authors, unix_now) {
             return Ok(Presence::PastRetention);
         }
         if read::presence::is_surely_new(&self.memory, event) {

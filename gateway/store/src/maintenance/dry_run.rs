@@ -253,6 +253,10 @@ impl Evictor for DryRun<'_> {
         self.admitted.contains(author)
     }
 
+    fn admitted(&self) -> BTreeSet<PublicKey> {
+        self.admitted.clone()
+    }
+
     fn now(&self) -> u64 {
         self.now
     }

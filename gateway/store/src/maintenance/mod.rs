@@ -9,13 +9,13 @@ pub(super) mod dry_run;
 mod eviction;
 mod excess_messages;
 mod hidden_first;
+mod losses;
 mod retention;
 mod retention_filter;
 mod retries;
 mod rule;
 mod selection;
 mod size;
-mod size_losses;
 mod spared;
 mod stored_class;
 #[cfg(test)]
@@ -23,7 +23,7 @@ mod tests;
 mod vacuum;
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
@@ -97,6 +97,8 @@ pub(super) struct Maintenance {
     rules: Vec<Rule>,
 
     size_limit: Option<SizeLimit>,
+    /// A limit has removed events in this run, and that is saved.
+    has_evicted: Cell<bool>,
     horizons: retention_filter::Horizons,
     /// The budgets that have evicted events, by pool, topic with a budget of its own, and limit.
     over_budget: RefCell<BTreeSet<(Pool, Option<TopicName>, u64)>>,
@@ -157,6 +159,7 @@ impl Maintenance {
             outdated: memory.budgets.authors().outdated(),
             memory,
             horizons: retention_filter.horizons.clone(),
+            has_evicted: Cell::new(false),
             over_budget: RefCell::default(),
             promoted: None,
             retry_quota: retries::RetryQuota::default(),
@@ -346,6 +349,11 @@ impl Evictor for Maintenance {
         self.memory.budgets.authors().is_admitted(author)
     }
 
+    fn admitted(&self) -> BTreeSet<PublicKey> {
+        let authors = self.memory.budgets.authors();
+        authors.listed().iter().copied().chain(authors.named()).collect()
+    }
+
     fn now(&self) -> u64 {
         unix_now()
     }
@@ -362,6 +370,10 @@ impl Evictor for Maintenance {
     fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError> {
         if rows.is_empty() {
             return Ok(0);
+        }
+        if cause != selection::EXPIRY && !self.has_evicted.get() {
+            self.save_numbers(vec![(losses::HAS_EVICTED, 1)])?;
+            self.has_evicted.set(true);
         }
         let (started, head) = (Instant::now(), open::head(&self.database)?);
         self.writes.backpressure.removing(rows.len());

@@ -12,13 +12,16 @@ use std::{
 use arc_swap::ArcSwap;
 use nostr_gateway_pipeline::{
     Owners,
-    budget::{Class, Pool},
+    budget::{Authors, Class, Pool},
 };
 use nostr_gateway_protocol::{Event, TopicName};
 use parking_lot::RwLock;
 
 use super::selection::CUTOFF_MARGIN_S;
-use crate::{config::RetentionConfig, write::tombstones::is_lasting};
+use crate::{
+    config::{MODERATION, RetentionConfig},
+    write::tombstones::is_lasting,
+};
 
 /// The retention rules, as checked for new events. Without rules, a check costs one atomic load.
 #[derive(Default)]
@@ -130,11 +133,13 @@ impl RetentionFilter {
         event: &Event,
         topics: &[TopicName],
         owners: &Owners,
+        authors: &Authors,
         now: impl Fn() -> u64,
     ) -> bool {
         if !self.closed.load(Ordering::Acquire) || owners.contains(&event.pubkey) {
             return false;
         }
+        let is_moderation = MODERATION.contains(&event.kind) && authors.is_admitted(&event.pubkey);
         self.entries.load().iter().any(|entry| {
             let (rule, max_age) = (&entry.rule, entry.rule.max_age_s);
             let removed_before = entry.removed_before.load(Ordering::Acquire);
@@ -143,6 +148,7 @@ impl RetentionFilter {
                 && rule.covers(event.kind)
                 && rule.concerns(topics)
                 && !(entry.spares_messages && owners.receive(event))
+                && !(is_moderation && rule.kinds.is_empty())
         })
     }
 }

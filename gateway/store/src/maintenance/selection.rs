@@ -44,6 +44,9 @@ pub(super) trait Evictor {
     /// Whether the operator has let this author in.
     fn is_admitted(&self, author: &PublicKey) -> bool;
 
+    /// All such authors.
+    fn admitted(&self) -> BTreeSet<PublicKey>;
+
     /// The Unix time.
     fn now(&self) -> u64;
 
@@ -66,6 +69,9 @@ pub(super) trait Evictor {
     }
 }
 
+/// The cause of the removal of expired events. All other causes are limits.
+pub(super) const EXPIRY: &str = "expired";
+
 /// The result of applying a rule.
 pub(super) struct AppliedRule {
     pub removed: u64,
@@ -85,7 +91,7 @@ pub(super) fn expire(evictor: &impl Evictor, chunk: usize) -> Result<u64, StoreE
             .take(chunk)
             .collect::<rusqlite::Result<_>>()?;
         let last = rows.len() < chunk;
-        removed += evictor.evict(rows, "expired")?;
+        removed += evictor.evict(rows, EXPIRY)?;
         if last || evictor.is_stopped() {
             return Ok(removed);
         }
@@ -208,7 +214,15 @@ pub(super) fn spared(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<Sp
     let Some(topic) = rule.topic(database)? else { return Ok(SparedEvents::default()) };
     let is_evicted = |row| evictor.is_evicted(row);
     let tags = TagIndex::new(database, evictor.tag_tail());
-    SparedEvents::find(database, &tags, &evictor.owners(), &rule.entry, topic, is_evicted)
+    SparedEvents::find(
+        database,
+        &tags,
+        &evictor.owners(),
+        &evictor.admitted(),
+        &rule.entry,
+        topic,
+        is_evicted,
+    )
 }
 
 /// Number and size of the events that a rule covers.

@@ -66,8 +66,6 @@ const STREAMS: &str = "size_cutoff_streams";
 const TOMBSTONES: &str = "size_cutoff_tombstones";
 /// The limit that has caused the cutoffs. Version 0.1.0 did not save it.
 pub(super) const LIMIT: &str = "size_limit";
-/// The limit that has last removed anything, with or without a cutoff.
-pub(super) const LIMIT_OF_REMOVALS: &str = "size_limit_of_removals";
 /// The limit that cannot be met; 0 if there is none.
 pub(super) const EXCEEDED_LIMIT: &str = "size_limit_exceeded";
 
@@ -197,7 +195,6 @@ impl Maintenance {
             self.save_cutoffs(limit)?;
         }
         if removed > 0 {
-            self.save_numbers(vec![(LIMIT_OF_REMOVALS, limit.max_bytes)])?;
             tracing::info!(rows = removed, cause = "size", "removed by retention");
         }
         Ok(())
@@ -302,7 +299,8 @@ impl Maintenance {
         ])
     }
 
-    fn save_numbers(&self, numbers: Vec<(&'static str, u64)>) -> Result<(), StoreError> {
+    /// Saves values in the table `state`.
+    pub(super) fn save_numbers(&self, numbers: Vec<(&'static str, u64)>) -> Result<(), StoreError> {
         let save = move |connection: &Connection, _: &ChangeTracker| {
             let mut insert = connection
                 .prepare_cached("INSERT OR REPLACE INTO state (name, value) VALUES (?1, ?2)")?;

@@ -1,4 +1,5 @@
-//! The events that a retention rule must skip: those of owners, messages for them, and pending deliveries.
+//! The events that a retention rule must skip: those of owners, messages for them, pending deliveries, and
+//! the decisions of moderators.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -7,6 +8,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::retention_filter::RetentionCutoff;
 use crate::{
+    config::MODERATION,
     memory, open,
     tag_index::TagIndex,
     tag_keys::tag_key,
@@ -29,6 +31,7 @@ impl SparedEvents {
         connection: &Connection,
         tags: &TagIndex<'_>,
         owners: &BTreeSet<PublicKey>,
+        admitted: &BTreeSet<PublicKey>,
         cutoff: &RetentionCutoff,
         topic: i64,
         is_evicted: impl Fn(i64) -> bool,
@@ -60,6 +63,15 @@ impl SparedEvents {
             if cutoff.spares_messages {
                 for place in tags.events(tag_key(b'p', &owner.to_string())) {
                     add("events WHERE row = ?2 AND kind = ?3", &[place?.row, GIFT_WRAP.into()])?;
+                }
+            }
+        }
+        if cutoff.rule.kinds.is_empty() {
+            for key in admitted {
+                let Some(author) = memory::author_number(connection, key)? else { continue };
+                for kind in MODERATION {
+                    let from = "events INDEXED BY events_by_author WHERE author = ?2 AND kind = ?3";
+                    add(from, &[author.into(), kind.into()])?;
                 }
             }
         }

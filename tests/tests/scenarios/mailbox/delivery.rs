@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nostr_gateway_tests::{Gateway, RawClient, events, scripted::ScriptedRelay};
+use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, scripted::ScriptedRelay};
 use nostr_sdk::Keys;
 use serde_json::json;
 
@@ -76,6 +76,29 @@ async fn a_note_from_next_year_does_not_block_the_box() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn mail_brings_back_what_a_lifted_limit_had_removed() {
+    let relay = start_relay().await;
+    let (mut ada, [mut bob]) = friends(["Bob"], &[relay.url()]).await;
+    let author = Keys::generate();
+    let all = [30, 20, 10].map(|age| events::event(&author, 1, "", &[], events::now() - age));
+    publish(&ada, &all).await;
+    mail_until(&ada, 1, "collected").await;
+    ada.interrupt().await;
+    bob.interrupt().await;
+    let mut bob = bob.restart_with(|builder| builder.table("[[retention]]\nmax_events = 1")).await;
+    becomes(&bob, &all[2..]).await;
+    bob.interrupt().await;
+
+    let mut bob = bob.restart_with(GatewayBuilder::no_tables).await;
+    run(&bob, "topic mailbox den").await;
+    bob.interrupt().await;
+    let mut ada = ada.restart().await;
+    run(&ada, "topic mailbox den").await;
+    ada.interrupt().await;
+    becomes(&bob.restart().await, &all).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn waiting_names_a_topic_whose_mail_cannot_leave() {
     let mut relay = start_relay().await;
     let (ada, [mut bob]) = friends(["Bob"], &[relay.url()]).await;
@@ -94,7 +117,7 @@ async fn turning_the_mailbox_off_warns_of_an_uncollected_removal() {
     cy.interrupt().await;
     run(&ada, "topic remove den Cy").await;
     let said = run(&ada, "topic mailbox den --off").await;
-    assert!(said.contains("Bob had not collected the newest secret"), "{said}");
+    assert!(said.contains("Bob may not know of a removal"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

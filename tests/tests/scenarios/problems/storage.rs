@@ -93,7 +93,17 @@ pub async fn a_size_limit_is_accepted() -> [Ended; 1] {
     full.problem.command = "nostr-gateway problem dismiss size_limit_reached".to_owned();
     full.run_command(&gateway).await;
     gateway.interrupt().await;
-    [full.ends(&gateway.restart().await).await]
+    let mut gateway = gateway.restart().await;
+    let ended = full.ends(&gateway).await;
+
+    // Another limit ends the dismissal, even if the first one comes back.
+    for max_bytes in ["100000000", "2000000"] {
+        gateway.interrupt().await;
+        gateway =
+            gateway.restart_with(|builder| builder.set("storage", "max_bytes", max_bytes)).await;
+    }
+    listed(&gateway, ProblemCode::SizeLimitReached, "", "events of owners").await;
+    [ended]
 }
 
 /// A file system of 64 MiB in memory.

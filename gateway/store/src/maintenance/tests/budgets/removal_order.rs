@@ -61,6 +61,24 @@ async fn events_are_removed_by_class_then_hidden_ones_then_the_oldest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rule_without_kinds_spares_the_reports_and_mutes_of_admitted_people() {
+    let rule = RetentionConfig { max_age_s: HOUR, ..Default::default() };
+    let at = unix_now() - 2 * HOUR;
+    let of = |author| [1_984, 10_000, 1].map(|kind| event(author, at, kind, json!([]), ""));
+    let events = [of(ADMITTED), of(1)].concat();
+    let bench = Bench::with(&[]).await;
+    bench.write(events.clone()).await;
+    let mut bench = bench.reopened(StorageConfig::default(), &[rule]).await;
+    bench.admit();
+    bench.round().await;
+    assert_eq!(bench.lost(&events), [2, 3, 4, 5]);
+    let new_report = |author| event(author, at, 1_984, json!([]), "another");
+    assert_eq!(bench.presence(&new_report(ADMITTED), &[]).await, Presence::Unknown);
+    assert_eq!(bench.presence(&new_report(1), &[]).await, Presence::PastRetention);
+    bench.store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_size_limit_cuts_off_streams_but_not_for_hidden_events_or_admitted_authors() {
     let mut bench = Bench::new(size_limit(1 << 20), &[]).await;
     bench.admit();

@@ -1,15 +1,21 @@
-//! What `storage.max_bytes` has removed: the problem that reports it, and its return when the limit is raised.
+//! What limits have removed: the problem that reports it, and its return when they change.
 
 use nostr_gateway_pipeline::{
     StoreError,
     problems::{Problem, ProblemCode},
 };
 
-use super::size::{EXCEEDED_LIMIT, EXEMPT_KINDS, LIMIT, LIMIT_OF_REMOVALS, ORDINARY};
+use super::size::{EXCEEDED_LIMIT, EXEMPT_KINDS, LIMIT, ORDINARY};
 use crate::Store;
 
-/// The name in `state` of the limit whose problem the operator has dismissed.
+/// Names in the table `state`: the size limit whose problem the operator has dismissed, the fingerprint of all limits,
+/// and whether these have removed an event.
 const ACCEPTED_LIMIT: &str = "size_limit_accepted";
+const LIMITS: &str = "limits";
+pub(super) const HAS_EVICTED: &str = "limits_have_evicted";
+
+const FORGET_PROGRESS: &str = "DELETE FROM upstream_down; \
+     UPDATE private_topics SET details = json_remove(details, '$.mailbox.progress') WHERE json_valid(details)";
 
 impl Store {
     /// The problem that the limit removes kept events or cannot be met, unless it was dismissed for this limit.
@@ -33,34 +39,43 @@ impl Store {
         Ok(Some(problem.remedy(remedy, "config set storage.max_bytes BYTES")))
     }
 
-    /// Dismisses that problem until the limit changes.
+    /// Dismisses that problem until a limit changes.
     pub(crate) async fn accept_size_limit(&self) -> Result<(), StoreError> {
         let values = (ACCEPTED_LIMIT, self.config.max_bytes.cast_signed());
         let sql = "REPLACE INTO state (name, value) VALUES (?1, ?2)";
         self.change(move |connection| connection.execute(sql, values)).await.map(drop)
     }
 
-    /// Makes all streams read their history again if a lower limit has removed events. Call it before they start.
+    /// Records the fingerprint of retention, budgets and the size limit. If it has changed, and the former limits have
+    /// removed events, streams and mailboxes forget their progress, and so fetch what fits now. Call it before they
+    /// and the maintenance start.
     ///
     /// # Errors
     /// When the database cannot be read or written.
-    pub async fn restart_backfills_if_limit_is_raised(&self) -> Result<(), StoreError> {
-        let former = self.saved_number(LIMIT_OF_REMOVALS).await?;
-        if former == 0 || (1..=former).contains(&self.config.max_bytes) {
+    pub async fn set_limits_fingerprint(&self, fingerprint: u64) -> Result<(), StoreError> {
+        if self.saved_number(LIMITS).await? == fingerprint {
             return Ok(());
         }
-        tracing::info!("storage.max_bytes was raised; streams read their history again");
-        let restarted = self.change(|connection| {
-            connection.execute("DELETE FROM upstream_down", [])?;
-            connection.execute("DELETE FROM state WHERE name = ?1", [LIMIT_OF_REMOVALS])
+        let has_evicted = self.saved_number(HAS_EVICTED).await? != 0;
+        if has_evicted {
+            tracing::info!("the limits have changed; streams read their history again");
+        }
+        let saved = self.change(move |connection| {
+            if has_evicted {
+                connection.execute_batch(FORGET_PROGRESS)?;
+            }
+            let sql = "DELETE FROM state WHERE name IN (?1, ?2)";
+            connection.execute(sql, [HAS_EVICTED, ACCEPTED_LIMIT])?;
+            let sql = "REPLACE INTO state (name, value) VALUES (?1, ?2)";
+            connection.execute(sql, (LIMITS, fingerprint.cast_signed()))
         });
-        restarted.await.map(drop)
+        saved.await.map(drop)
     }
 
     /// A value of the table `state`; 0 if there is none.
     async fn saved_number(&self, name: &'static str) -> Result<u64, StoreError> {
         let sql = "SELECT value FROM state WHERE name = ?1";
         let mut values = self.select(sql, [name], |row| row.get(0)).await?;
-        Ok(values.pop().map_or(0, i64::unsigned_abs))
+        Ok(values.pop().map_or(0, i64::cast_unsigned))
     }
 }

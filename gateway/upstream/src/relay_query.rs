@@ -113,6 +113,13 @@ impl RelayQuery {
     }
 }
 
+/// Whether a filter has no ids, and at most one of authors, kinds and tags. Against scrapers, some relays answer a
+/// whole request with a bare `EOSE` if it has such a filter.
+pub(super) fn is_broad(filter: &Filter) -> bool {
+    let conditions = [filter.authors.is_some(), filter.kinds.is_some(), !filter.tags.is_empty()];
+    filter.ids.is_none() && conditions.into_iter().filter(|is_set| *is_set).count() < 2
+}
+
 /// Identifies a filter, across restarts and versions. Ignores `limit`: it does not change what a relay has.
 pub(super) fn fingerprint(filter: &Filter) -> QueryPartId {
     let filter = Filter { limit: None, ..filter.clone() };

@@ -44,6 +44,9 @@ pub struct Habits {
     pub refused_value: Option<String>,
     /// A REQ is closed if a filter names no kind.
     pub needs_kinds: bool,
+    /// nostr-rs-relay's `limit_scrapers`: a REQ gets a bare EOSE, and no live events, if a filter has no ids and
+    /// fewer than two of authors, kinds and tags.
+    pub limits_scrapers: bool,
     /// khatru's rate limit: 100 filters for an address, and 20 more each minute. So many are left at the start.
     pub filters_left: Option<u64>,
     /// nostream's rate limit: each message adds 1 to a score that halves in a minute. Above 240, a message gets
@@ -116,6 +119,14 @@ impl Habits {
         } else {
             None
         }
+    }
+
+    pub(super) fn ignores(&self, filter: &Filter) -> bool {
+        let precision = 2 * u8::from(filter.ids.is_some())
+            + u8::from(filter.authors.is_some())
+            + u8::from(filter.kinds.is_some())
+            + u8::from(!filter.generic_tags.is_empty());
+        self.limits_scrapers && precision < 2
     }
 
     /// Whether the relay never accepts this event.

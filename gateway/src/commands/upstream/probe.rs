@@ -66,7 +66,11 @@ impl RelayProbe {
         found.extend(self.has_events.map(|has_events| {
             format!("it returns {}matching events", if has_events { "" } else { "no " })
         }));
-        format!("{}\n", escaped(&found.join("; ")))
+        let mut text = format!("{}\n", escaped(&found.join("; ")));
+        if self.has_events == Some(false) {
+            text += "if it has such events, it may ignore broad filters: name two of kinds, authors and tags\n";
+        }
+        text
     }
 }
 

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Note, live::OVERLAP_EVENTS, session::Session};
 use crate::{
     backfill::BackfillError,
+    relay_query::is_broad,
     relays::{Cause, Diagnosis, Reply, Subscription},
 };
 
@@ -24,6 +25,7 @@ struct Open {
     filters: Vec<Filter>,
     subscription: Subscription,
     is_live: bool,
+    has_events: bool,
     /// It stays open only until its successors are live.
     is_replaced: bool,
     /// Why it has ended.
@@ -31,6 +33,11 @@ struct Open {
 }
 
 impl Open {
+    /// Whether it asks for whole kinds, and has got not even one stored event.
+    fn seems_ignored(&self) -> bool {
+        self.is_live && !self.has_events && self.filters.iter().any(is_broad)
+    }
+
     /// When it is replaced, unless the relay begins or goes on with the stored events.
     fn deadline(&self, timeout: Duration) -> Option<Instant> {
         let unfinished = self.subscription.unfinished_since().map(|since| since + timeout);
@@ -86,6 +93,9 @@ impl Listener<'_, '_> {
                 self.handle_deadlines().await?;
             }
         }
+        if self.open.iter().any(Open::seems_ignored) {
+            self.give_up_broad_filters();
+        }
         if self.open.iter().all(|open| open.is_live || open.is_replaced) {
             self.open.retain(|open| !open.is_replaced);
         }
@@ -100,6 +110,14 @@ impl Listener<'_, '_> {
             self.session.context.add(|pending| pending.has_gap = true);
         }
         Ok(())
+    }
+
+    fn give_up_broad_filters(&mut self) {
+        let mut watched = self.session.watched.lock();
+        if !std::mem::replace(&mut watched.are_broad_filters_ignored, true) {
+            self.must_rebuild = true;
+            self.update_at = Some(self.session.client.next_request_at());
+        }
     }
 
     async fn submit(&self, events: Vec<Event>) -> Result<(), BackfillError> {
@@ -157,6 +175,7 @@ impl Listener<'_, '_> {
                 filters,
                 subscription,
                 is_live: false,
+                has_events: false,
                 is_replaced: false,
                 refusal: None,
             });
@@ -209,7 +228,10 @@ async fn receive(open: &mut [Open]) -> Vec<Event> {
             {
                 has_reply = true;
                 match reply {
-                    Reply::Event(event) => events.push(event),
+                    Reply::Event(event) => {
+                        open.has_events = true;
+                        events.push(event);
+                    }
                     Reply::Eose { .. } => open.is_live = true,
                     Reply::Refused(cause) => open.refusal = Some(cause),
                 }

@@ -100,7 +100,11 @@ impl Session<'_> {
             BTreeSet::from_iter(ANSWER_KINDS.into_iter().chain(PROFILE_KINDS).chain([VANISH]));
         let by_kind = Filter { kinds: Some(Vec::from_iter(kinds)), ..Filter::default() };
         // With `follow`, there is no filter by kind: it would bring too many events from dozens of relays.
-        let last_choice = if watched.is_following { by_author } else { vec![by_kind] };
+        let last_choice = if watched.is_following || watched.are_broad_filters_ignored {
+            by_author
+        } else {
+            vec![by_kind]
+        };
         let fit =
             |filters: Vec<Filter>| if filters.is_empty() { None } else { self.fit(filters, room) };
         let named = fit(by_note(&watched.named));

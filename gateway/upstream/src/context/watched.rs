@@ -33,6 +33,8 @@ pub(super) struct Watched {
     /// profiles again, from each of many relays.
     pub people_since: Option<u64>,
     pub is_following: bool,
+    /// The relay has answered the filter for all answers and profiles with nothing.
+    pub are_broad_filters_ignored: bool,
     /// With `follow`: the authors that the large subscriptions name. Answers to their new notes need no further
     /// subscription.
     pub subscribed_authors: BTreeSet<PublicKey>,

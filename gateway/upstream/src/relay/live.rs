@@ -26,7 +26,7 @@ use crate::{
     backfill::Pending,
     config::History,
     intake::IntakeBatch,
-    relay_query::RelayQuery,
+    relay_query::{RelayQuery, is_broad},
     relays::{Connection, Diagnosis, RelayClientError, Reply, RequestLimits, Subscription},
 };
 use refusals::{Refusal, describe};
@@ -351,6 +351,9 @@ impl LiveSubscriptions<'_> {
                             since: Some(from.max(filter.since.unwrap_or(0))),
                             ..filter.clone()
                         }
+                    } else if *filter == Filter::default() {
+                        // Some relays match no live event to a filter without any condition.
+                        Filter { since: Some(1), limit: Some(1), ..Filter::default() }
                     } else {
                         Filter { limit: Some(1), ..filter.clone() }
                     }
@@ -408,8 +411,8 @@ impl LiveSubscriptions<'_> {
     }
 }
 
-/// Groups filters into subscriptions. Against scrapers, some relays answer a whole request with a bare `EOSE` if one
-/// of its filters is broad. So broad filters stay among themselves, if that takes no more than `max` subscriptions.
+/// Groups filters into subscriptions. Broad ones stay among themselves, if that takes no more than `max`
+/// subscriptions.
 fn group_by_breadth(
     limits: &RequestLimits,
     filters: Vec<(QueryPartId, Filter)>,
@@ -420,10 +423,4 @@ fn group_by_breadth(
     let mut groups = group(narrow);
     groups.extend(group(broad));
     if groups.len() <= max { groups } else { group(filters) }
-}
-
-/// Whether a filter has no ids, and at most one of authors, kinds and tags.
-fn is_broad(filter: &Filter) -> bool {
-    let conditions = [filter.authors.is_some(), filter.kinds.is_some(), !filter.tags.is_empty()];
-    filter.ids.is_none() && conditions.into_iter().filter(|is_set| *is_set).count() < 2
 }

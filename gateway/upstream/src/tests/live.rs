@@ -17,7 +17,7 @@ use super::{
     Gateway, Relay,
     context::FailingPlugin,
     events, new_notes, notes, realistic_events,
-    scripted::{Auth, Document, OnReq, Script},
+    scripted::{Auth, Document, Habits, OnReq, Script},
     stream, until,
 };
 
@@ -63,16 +63,29 @@ async fn the_last_live_event_is_fetched_again_soon_if_it_could_not_be_stored() {
     assert_eq!(gateway.count_stored(&profile).await, 1);
 }
 
-/// nostr-rs-relay with `limit_scrapers` ignores a whole request if one of its filters names only kinds.
+/// The stream's own filter for deletions is broad. With so many authors, so is its first choice for context.
 #[tokio::test(start_paused = true)]
-async fn the_filter_for_deletions_does_not_share_a_request_with_a_narrow_one() {
-    let narrow = json!({"kinds": [1], "#t": ["cats"]});
-    for (filter, subscriptions) in [(narrow, 2), (json!({"kinds": [1]}), 1)] {
-        let gateway = Gateway::start().await;
-        let relay = Relay::empty();
-        gateway.apply(&[stream("s", &relay, json!({ "filter": filter }))]).await;
-        gateway.wait_for_relay("s", |relay| relay["state"] == "live").await;
-        assert_eq!(live_requests(&relay), subscriptions, "{:?}", relay.counts().requests);
+async fn a_narrow_stream_and_its_context_work_at_a_relay_that_limits_scrapers() {
+    let about_cats = |age_s: u64| {
+        events::event(&Keys::generate(), 1, "", &[&["t", "cats"]], events::now() - age_s)
+    };
+    let mut all = Vec::from_iter((1..=120).map(about_cats));
+    let habits = Habits { limits_scrapers: true, ..Habits::default() };
+    let script = Script { habits, ..Script::default() };
+    let limits = json!({"max_subscriptions": 4, "max_filters": 2, "max_message_length": 2_048});
+    let relay = Relay::new(script.limits(limits), &all);
+    let gateway = Gateway::start().await;
+    let settings = json!({"filter": {"kinds": [1], "#t": ["cats"]}, "context": true});
+    gateway.apply(&[stream("s", &relay, settings)]).await;
+    gateway.has_exactly("town", &all).await;
+    sleep(Duration::from_secs(120)).await;
+
+    let target = all[0].id.to_hex();
+    let reply = events::event(&Keys::generate(), 1, "", &[&["e", &target]], events::now());
+    for event in [about_cats(0), reply] {
+        relay.publish(&event);
+        all.push(event);
+        gateway.has_exactly("town", &all).await;
     }
 }
 

@@ -112,6 +112,9 @@ impl Session {
         limit: usize,
     ) -> Result<(), Disconnected> {
         let habits = self.shared.script().habits;
+        if filters.iter().any(|filter| habits.ignores(filter)) {
+            return self.send_json(&json!(["EOSE", name])).await;
+        }
         for text in filters.iter().filter_map(|filter| habits.skips(filter)) {
             if habits.skips_silently {
                 self.shared.count_disturbance();

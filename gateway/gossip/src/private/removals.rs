@@ -30,8 +30,10 @@ impl PrivateTopic {
         source: ChangeSource,
     ) -> Result<(), PrivateTopicError> {
         let has_removals = next.removed() != before.removed();
+        // The removals of a state that could not be saved are known, but may not be applied.
+        let has_caught_up = before.is_outdated() && !next.is_outdated();
         let saving = async {
-            if has_removals || before.is_unconfirmed() != next.is_unconfirmed() {
+            if has_removals || has_caught_up || before.is_unconfirmed() != next.is_unconfirmed() {
                 self.apply_removals(next, before.is_unconfirmed(), source).await?;
             }
             self.keep.save(next, before).await
@@ -40,14 +42,15 @@ impl PrivateTopic {
         if let Err(error) = &saved
             && has_removals
             && source == ChangeSource::Report
-            && !before.is_outdated()
         {
             tracing::warn!(topic = %self.name(), %error, "cannot save a removal; sending is paused");
             let mut paused = before.clone();
-            paused.remember_unadopted(next);
+            paused.remember_state(&next.open_state());
             self.epochs.store(Arc::new(paused));
             self.report_progress();
-            self.changed.notify_one();
+            if !before.is_outdated() {
+                self.changed.notify_one();
+            }
         }
         saved
     }

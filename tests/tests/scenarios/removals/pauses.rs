@@ -1,4 +1,4 @@
-//! Tests what ends the pause of a private topic: on a new machine, and after a removal that could not be saved.
+//! Tests what happens while a member may not know of a removal: pauses, what ends them, and warnings.
 
 use std::fs;
 
@@ -57,12 +57,24 @@ async fn a_member_that_cannot_save_a_removal_pauses_until_it_has_it() {
     fs::remove_dir(&secrets).unwrap();
     fs::rename(&aside, &secrets).unwrap();
 
+    // That ends other pauses.
+    bob.command(&["topic", "confirm", "den"]).await;
     let note = post(&bob, "now that carol is gone").await;
     assert_withheld(&note, &bob, &[&carol]).await;
     let admin = admin.restart().await;
     gets(&admin, &note).await;
     assert!(!is_paused(&bob).await);
     assert_withheld(&note, &bob, &[&carol]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaving_names_the_members_that_have_not_heard_of_a_removal() {
+    let admin = admin().await;
+    let [mut bob, _carol] = members(&admin, ["bob", "carol"]).await;
+    bob.interrupt().await;
+    run(&admin, "topic remove den carol").await;
+    let said = run(&admin, "topic leave den --forget-admin-key").await;
+    assert!(said.contains("bob may not know of a removal"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

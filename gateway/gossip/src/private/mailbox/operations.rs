@@ -76,6 +76,8 @@ impl TopicMailbox {
     /// # Errors
     /// If the choice cannot be saved.
     pub async fn turn_off(self: &Arc<Self>) -> Result<Vec<RelayFailure>, MailboxError> {
+        // On a full disk, fail before anything is withdrawn.
+        self.topic.save().await?;
         // A task of its own completes this, even if the command is interrupted.
         let (done, closed) = oneshot::channel();
         let own = self.clone();

@@ -29,7 +29,7 @@ impl TopicMailbox {
         }
         let mut mail = status.members.iter().map(|reach| &reach.mail);
         mail.any(|mail| mail.is_postponed).then(|| {
-            let effect = "some mail cannot be stored yet, as happens when a clock is ahead or a plugin fails";
+            let effect = "some mail cannot be stored yet, as happens when a clock is ahead, a plugin fails or the disk was full";
             problem(effect).severity(Severity::Warning).remedy("see why", "refused")
         })
     }

@@ -75,13 +75,6 @@ impl Epochs {
         self.chain.is_some() && self.newer_chain.is_some()
     }
 
-    /// Records that a later state exists which this gateway could not adopt. It is outdated until it does.
-    pub fn remember_unadopted(&mut self, later: &Self) {
-        if let Some(chain) = &later.chain {
-            self.remember_chain(chain.clone());
-        }
-    }
-
     /// Whether the endpoint was excluded by a roster that the present chain lacks.
     pub(super) fn is_lost_exclusion(&self, endpoint: MemberId) -> bool {
         self.chain.as_ref().is_some_and(|chain| self.lacks_exclusion(chain, endpoint))

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
-    EventWriter, Ingest, Moderation, PeerId, Removal, ReviewQueue, StoreError,
+    EventWriter, Ingest, Moderation, PeerId, Removal, ReviewQueue, StoreError, Viewer,
     audit::{Actor, Audit, AuditEntry, Ending},
     moderation::{Change, ChangeError, RuleList, Rules},
 };
@@ -153,7 +153,7 @@ impl Moderator {
         let change = Change::moving(target, target.allow_list(), target.ban_list(), &reason);
         let mut entry = self.apply(actor, "ban", details, change).await?;
         let disconnected = match target {
-            RuleTarget::Key(_) => self.close_unauthorized(),
+            RuleTarget::Key(key) => self.close_unauthorized_or_guest(&key),
             RuleTarget::Event(_) | RuleTarget::Peer(_) => 0,
             RuleTarget::Address(network) => {
                 self.connections.close_where(|address, _| network.contains(address))
@@ -253,9 +253,21 @@ impl Moderator {
 
     /// Closes the connections whose keys have lost access. All others are checked at their next message.
     fn close_unauthorized(&self) -> usize {
+        self.connections.close_where(|_, viewer| self.is_unauthorized(viewer))
+    }
+
+    /// Also closes the connections on which a banned key reads private topics, as a guest or a reader.
+    fn close_unauthorized_or_guest(&self, key: &PublicKey) -> usize {
         self.connections.close_where(|_, viewer| {
-            !viewer.keys().is_empty() && self.access.refusal(viewer, Action::Read).is_some()
+            let is_guest = !viewer.is_trusted()
+                && viewer.keys().contains(key)
+                && !viewer.private_topics().is_empty();
+            is_guest || self.is_unauthorized(viewer)
         })
+    }
+
+    fn is_unauthorized(&self, viewer: &Viewer) -> bool {
+        !viewer.keys().is_empty() && self.access.refusal(viewer, Action::Read).is_some()
     }
 
     /// Removes banned events again after [`RECHECK_DELAY`], because some may have been in flight.

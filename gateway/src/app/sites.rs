@@ -40,6 +40,9 @@ pub struct SiteChange {
     /// The link or the address with which this site or guest opens the topic's room.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room: Option<String>,
+    /// After `topic disallow`: another right by which it still reads the topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_right: Option<String>,
 }
 
 pub struct Sites {
@@ -126,7 +129,14 @@ impl Sites {
             has_changed |=
                 self.store.confirm_access(Some(ReadRight::in_topic(&name, &site))).await?;
         }
-        Ok(SiteChange { name, origin: site, already: !has_changed, url: None, room: None })
+        Ok(SiteChange {
+            name,
+            origin: site,
+            already: !has_changed,
+            url: None,
+            room: None,
+            other_right: None,
+        })
     }
 
     pub fn status(&self) -> Vec<SiteStatus> {

@@ -51,6 +51,7 @@ pub struct Running {
     pub endpoint: EndpointConfig,
     pub discovery: DiscoveryConfig,
     pub sites: Sites,
+    pub trusted_origins: Vec<String>,
     pub phone: Phone,
     /// Whether `tls.listen` has addresses.
     pub has_tls: bool,

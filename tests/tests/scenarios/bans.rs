@@ -49,7 +49,10 @@ async fn bans_apply_at_once_and_are_shared_with_nip_86() {
 
     let reason = "spam\n\u{1b}[2J";
     let banned = run(&gateway, &["ban", &npub, "--reason", reason]).await;
-    assert_eq!(banned, json!({ "key": key, "already": false, "deleted": 1, "disconnected": 0, "was_allowed": false }));
+    assert_eq!(
+        banned,
+        json!({ "key": key, "already": false, "deleted": 1, "disconnected": 0, "was_allowed": false })
+    );
     client.publish_rejected(&note, "blocked").await;
     assert!(client.stored_ids(&[json!({})]).await.is_empty());
     let line = gateway.log_line(SOON, |line| line.contains(&format!("banned key {key}"))).await;

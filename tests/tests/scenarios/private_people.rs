@@ -117,6 +117,16 @@ async fn a_guest_gets_one_topic_until_that_is_undone() {
 
     run(&gateway, &format!("topic allow den {npub}")).await;
     let mut phone = connect(url).await.unwrap();
+    run(&gateway, &format!("ban {npub}")).await;
+    phone.read_until_close().await;
+    run(&gateway, &format!("unban {npub}")).await;
+
+    let owner = Keys::generate();
+    gateway.add_owner(&owner).await;
+    let said = run(&gateway, &format!("topic disallow den {}", owner.public_key())).await;
+    assert!(said.contains("can still use den: it is an owner"), "{said}");
+
+    let mut phone = connect(url).await.unwrap();
     assert!(run(&gateway, "topic leave den --forget-admin-key").await.contains(&npub));
     phone.read_until_close().await;
     assert!(connect(url).await.is_none());

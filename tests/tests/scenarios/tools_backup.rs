@@ -129,6 +129,20 @@ fn put_aside(builder: &GatewayBuilder) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_with_a_changed_event_is_not_restored() {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    let note = events::note(&Keys::generate(), "we meet at 6");
+    RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&note).await;
+    let backup = crate::problems::support::backup(&gateway, "").await;
+    let mut bytes = fs::read(&backup).unwrap();
+    let at = bytes.windows(12).position(|text| text == b"we meet at 6").unwrap();
+    bytes[at + 11] = b'7';
+    fs::write(&backup, bytes).unwrap();
+    let restored = GatewayBuilder::new(GATEWAY, "B").command(&["restore", &backup]).await;
+    restored.assert_fails(1, &["is damaged, nothing was changed"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_keeps_the_replaced_data() {
     let place = tempfile::tempdir().unwrap();
     let (builder, mut gateway) = with_events("A", 10).await;

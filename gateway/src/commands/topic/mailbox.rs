@@ -1,5 +1,7 @@
 //! The command `topic mailbox`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -89,7 +91,7 @@ impl Command for TopicMailbox {
     fn text(&self, reply: &MailboxReply) -> String {
         let mut lines = text(&reply.status);
         lines.extend(reply.paused.iter().map(|why| format!("{why}\n")));
-        lines += &withdrawn_text(&reply.uncollected);
+        lines += &withdrawn_text(&reply.uncollected, &BTreeSet::new());
         for RelayFailure { relay, error } in &reply.not_emptied {
             lines += &format!(
                 "warning: mail may be left at {relay} for up to 30 days, and members may go on writing there, \
@@ -140,22 +142,23 @@ pub(super) async fn uncollected_mail(gateway: &Context, name: &TopicName) -> Vec
     members.map(|members| members.mailbox.uncollected()).unwrap_or_default()
 }
 
-pub(super) fn withdrawn_text(uncollected: &[MailReach]) -> String {
+/// Warns of the mail that is withdrawn, and of these and other members that may not know of a removal.
+pub(super) fn withdrawn_text(uncollected: &[MailReach], uninformed: &BTreeSet<String>) -> String {
     let mut text = String::new();
-    for reach in uncollected {
+    for reach in uncollected.iter().filter(|reach| reach.mail.events > 0) {
+        let events = pluralize(reach.mail.events as u64, "event", "events");
         let name = plain(&reach.name);
-        if reach.mail.events > 0 {
-            let events = pluralize(reach.mail.events as u64, "event", "events");
-            text += &format!(
-                "warning: {name} had not collected {events}, and gets no more mail from here\n"
-            );
-        }
-        if reach.mail.may_lack_removal {
-            text += &format!(
-                "warning: {name} had not collected the newest secret, and may go on sending to removed members \
-                 until it hears from a member that has it\n"
-            );
-        }
+        text += &format!(
+            "warning: {name} had not collected {events}, and gets no more mail from here\n"
+        );
+    }
+    let lacking = uncollected.iter().filter(|reach| reach.mail.may_lack_removal);
+    for name in BTreeSet::from_iter(lacking.map(|reach| &reach.name).chain(uninformed)) {
+        text += &format!(
+            "warning: {} may not know of a removal, and then goes on sending to the removed member until it \
+             hears of it from another one\n",
+            plain(name)
+        );
     }
     text
 }

@@ -14,6 +14,8 @@ mod room;
 mod sync;
 mod text;
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use futures_util::future::join_all;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -243,6 +245,9 @@ pub struct Left {
     /// The members whose mail was withdrawn before they collected it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     uncollected: Vec<MailReach>,
+    /// The members that may not have heard of a removal.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    uninformed: BTreeSet<String>,
 }
 
 impl Command for TopicLeave {
@@ -251,12 +256,15 @@ impl Command for TopicLeave {
 
     async fn run(&self, gateway: &Context) -> Result<Left, CommandError> {
         let uncollected = mailbox::uncollected_mail(gateway, &self.name).await;
+        let members = member_list::Members::read(gateway, &self.name).await;
+        let removals = members.map(|members| members.list.removals).unwrap_or_default();
+        let uninformed = removals.into_iter().flat_map(|removal| removal.uninformed).collect();
         gateway.gossip()?.membership().leave(&self.name, self.forget_admin_key).await?;
         let guests = gateway.private.guests(&self.name);
         let revoked = guests.into_iter().map(|key| private::revoke_guest(gateway, &self.name, key));
         let revoked = join_all(revoked).await.into_iter().map(|change| Ok(change?.origin));
         let revoked_guests = revoked.collect::<Result<_, CommandError>>()?;
-        Ok(Left { name: self.name.clone(), revoked_guests, uncollected })
+        Ok(Left { name: self.name.clone(), revoked_guests, uncollected, uninformed })
     }
 
     fn audit(&self, _: Option<&Left>) -> Audited {
@@ -267,12 +275,12 @@ impl Command for TopicLeave {
         Some(Role::Operator)
     }
 
-    fn text(&self, Left { name, revoked_guests, uncollected }: &Left) -> String {
+    fn text(&self, Left { name, revoked_guests, uncollected, uninformed }: &Left) -> String {
         let guests = revoked_guests.iter().map(|guest| format!("{guest} is no longer a guest\n"));
         format!(
             "left {name}\n{}{}",
             String::from_iter(guests),
-            mailbox::withdrawn_text(uncollected)
+            mailbox::withdrawn_text(uncollected, uninformed)
         )
     }
 }

@@ -269,6 +269,21 @@ pub(super) async fn revoke_guest(
     changed
 }
 
+/// A right to read the topic that `topic disallow` does not end, with the way to end it.
+fn other_right(gateway: &Context, change: &SiteChange) -> Result<Option<String>, CommandError> {
+    let key = PublicKey::from_text(&change.origin);
+    let right = if key.is_some_and(|key| gateway.store.owners().contains(&key)) {
+        "it is an owner; run `nostr-gateway owner remove`"
+    } else if key.is_some_and(|key| gateway.private.readers(&change.name).contains(&key)) {
+        "it is one of the topic's `readers`; take it out of the configuration, and restart"
+    } else if gateway.running()?.trusted_origins.contains(&change.origin) {
+        "it is in relay.trusted_origins; take it out there, and restart"
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(right.to_owned()))
+}
+
 impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
     const NAME: &str = if ALLOW { "topic_allow" } else { "topic_disallow" };
     const HAS_COLORS: bool = true;
@@ -279,7 +294,8 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
         if let Some(key) =
             guest.filter(|key| !ALLOW && gateway.private.guests(&self.name).contains(key))
         {
-            return revoke_guest(gateway, &self.name, key).await;
+            let changed = revoke_guest(gateway, &self.name, key).await?;
+            return Ok(SiteChange { other_right: other_right(gateway, &changed)?, ..changed });
         }
         let mut changed = running.sites.change(self.name.clone(), &self.origin, ALLOW).await?;
         if ALLOW && guest.is_some() {
@@ -305,6 +321,8 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
         } else if ALLOW {
             let links = RoomLinks::of(gateway, &self.name)?;
             changed.room = links.map(|links| links.for_site(&changed.origin));
+        } else {
+            changed.other_right = other_right(gateway, &changed)?;
         }
         Ok(changed)
     }
@@ -319,7 +337,10 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
         Some(Role::Operator)
     }
 
-    fn text(&self, SiteChange { name, origin, url, room, .. }: &SiteChange) -> String {
+    fn text(&self, SiteChange { name, origin, url, room, other_right, .. }: &SiteChange) -> String {
+        if let Some(right) = other_right {
+            return format!("{origin} can still use {}: {right}\n", escaped(name.as_str()));
+        }
         let url = url
             .as_ref()
             .map(|url| format!("{}\n{}", escaped(url), qr_code(url)))

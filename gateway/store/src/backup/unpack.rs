@@ -54,6 +54,7 @@ pub fn unpack(
     if let Some(finding) = finding.map_err(|error| damaged(error.to_string()))? {
         return Err(damaged(finding));
     }
+    damage::check_events(&copy).map_err(|error| damaged(error.to_string()))?;
     let entries = take_files(&copy).map_err(|error| damaged(error.to_string()))?;
     let entries =
         entries.ok_or_else(|| damaged("the checksum of a file does not match".to_owned()))?;

@@ -111,6 +111,7 @@ impl PrivateTopicActor {
         // Handle the epochs that ended while the gateway was not running.
         let mut no_tick_before = tick(private_topic, false).await;
         let (mut no_renewal_before, mut save_at) = (Instant::now() + RENEW_DELAY, Instant::now());
+        let mut is_saved = true;
         follow(private_topic, parts, &mut swarms).await;
         let mut restarts = parts.state.search.restarts();
         let mut callers = private_topic.caller.subscribe();
@@ -131,9 +132,9 @@ impl PrivateTopicActor {
                 save_at = Instant::now();
             }
             if Instant::now() >= save_at {
-                // If this fails, a restart only needs new confirmations.
-                drop(private_topic.save_details().await);
-                save_at = Instant::now() + SAVE_INTERVAL;
+                // The state may have a removal that could not be saved.
+                is_saved = private_topic.save_details().await.is_ok();
+                save_at = Instant::now() + if is_saved { SAVE_INTERVAL } else { SAVE_RETRY_DELAY };
             }
             while meetings.len() < MAX_CONCURRENT_HANDSHAKES
                 && let Some(peer) = inbound.next()
@@ -189,6 +190,7 @@ impl PrivateTopicActor {
                 Ok(()) = neighbor_count.changed() => announce_if_needed(private_topic, &mut swarms),
                 () = private_topic.withdrawn.notified() => reconcile_again(parts),
                 () = private_topic.unsaved.notified() => save_at = Instant::now(),
+                () = sleep_until(save_at), if !is_saved => {}
                 entries = log.read() => writers.record(&entries),
                 Ok(()) = callers.changed() => if Instant::now() >= call_at {
                     call_at = Instant::now() + CALL_BACK_INTERVAL;
@@ -258,6 +260,9 @@ impl PrivateTopicActor {
                     }
                 }
             }
+        }
+        if !is_saved && let Err(error) = private_topic.save_details().await {
+            tracing::warn!(%error, "cannot save the state of a private topic");
         }
         for epoch_swarm in swarms.epoch_swarms {
             epoch_swarm.leave().await;

@@ -48,6 +48,7 @@ impl PrivateTopic {
             paused.remember_state(&next.open_state());
             self.epochs.store(Arc::new(paused));
             self.report_progress();
+            self.unsaved.notify_one();
             if !before.is_outdated() {
                 self.changed.notify_one();
             }

@@ -44,7 +44,7 @@ async fn two_removed_gateways_do_not_end_the_pause_of_an_admin() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_cannot_save_a_removal_pauses_until_it_has_it() {
     let mut admin = admin().await;
-    let [bob, carol] = members(&admin, ["bob", "carol"]).await;
+    let [mut bob, carol] = members(&admin, ["bob", "carol"]).await;
     meets(&bob, &carol).await;
     // With a folder in its place, the file cannot be replaced, as on a full disk.
     let secrets = bob.data_dir().join("secrets.age");
@@ -57,6 +57,8 @@ async fn a_member_that_cannot_save_a_removal_pauses_until_it_has_it() {
     fs::remove_dir(&secrets).unwrap();
     fs::rename(&aside, &secrets).unwrap();
 
+    bob.interrupt().await;
+    let bob = bob.restart().await;
     // That ends other pauses.
     bob.command(&["topic", "confirm", "den"]).await;
     let note = post(&bob, "now that carol is gone").await;

@@ -33,6 +33,8 @@ pub fn of(event: &Event) -> BTreeSet<Reference> {
     tagged(event).chain(words(event)).filter_map(Reference::from_text).collect()
 }
 
+const ROOM_ID_BYTES: usize = 8;
+
 /// The references whose relay hint is the URL of a topic at some gateway, each with the name of that topic.
 pub fn topic_hints(event: &Event) -> Vec<(Reference, String)> {
     let mut hints = Vec::new();
@@ -57,9 +59,16 @@ pub fn topic_hints(event: &Event) -> Vec<(Reference, String)> {
 }
 
 /// The name in a URL that ends in `/topic/NAME`. Some clients append a slash, or drop the encoding of one.
+/// The URL of a room does not name its private topic, so `room/ID` stands for that.
 fn topic_in(url: &str) -> Option<String> {
     let path = url.split(['?', '#']).next()?.trim().trim_end_matches('/');
-    let (_, name) = path.rsplit("://").next()?.rsplit_once("/topic/")?;
+    let path = path.rsplit("://").next()?;
+    if let Some((_, id)) = path.rsplit_once("/room/")
+        && crate::hex::decode::<ROOM_ID_BYTES>(id).is_some()
+    {
+        return Some(format!("room/{id}"));
+    }
+    let (_, name) = path.rsplit_once("/topic/")?;
     Some(percent_decode_str(name).decode_utf8_lossy().into_owned())
 }
 
@@ -94,6 +103,8 @@ mod tests {
             ("ws://127.0.0.1:4869/topic/den", Some("den")),
             ("wss://relay.example/nostr/topic/den/?x=/y", Some("den")),
             ("ws://[::1]/topic/S%C3%BCd%2FOst", Some("Süd/Ost")),
+            ("ws://127.0.0.1:4869/room/a4d18e094c7cd354/", Some("room/a4d18e094c7cd354")),
+            ("wss://relay.example/room/lobby", None),
             ("ws://127.0.0.1:4869/topic/", None),
             ("wss://topic/den", None),
             ("wss://relay.example", None),

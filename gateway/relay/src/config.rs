@@ -71,7 +71,7 @@ section! {
         max_filter_values_remote: usize = 20_000, Number(1, 10_000_000);
         /// Stored events that one filter may return. A larger limit in a filter is lowered to this.
         max_limit: u64 = 5_000, Number(1, 1_000_000);
-        /// Stored events for a filter without a limit; at most `max_limit`.
+        /// Stored events for a filter without a limit, unless it names more ids; at most `max_limit`.
         default_limit: u64 = 500, Number(1, 1_000_000);
         /// Events that one synchronization may cover (NIP-77). If there are more, the client gets an error.
         /// It takes 40 bytes of memory per event, and there is memory for four synchronizations

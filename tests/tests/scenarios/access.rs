@@ -317,6 +317,8 @@ async fn documented_limits_are_enforced_exactly() {
     // Six events are stored now.
     assert_eq!(client.stored_ids(&[json!({"limit": 100})]).await.len() as u64, limit("max_limit"));
     assert_eq!(client.stored_ids(&[json!({})]).await.len() as u64, limit("default_limit"));
+    let three = client.stored_ids(&[json!({"limit": 3})]).await;
+    assert_eq!(client.stored_ids(&[json!({"ids": three})]).await.len(), 3);
     let six = client.negentropy(&json!({}), &[]).await;
     client.publish_accepted(&events::note(&keys, "a seventh")).await;
     let seven = client.negentropy(&json!({}), &[]).await;

@@ -87,7 +87,9 @@ impl Session {
         };
         let config = &self.relay.config;
         for filter in &mut filters {
-            let limit = filter.limit.unwrap_or(config.default_limit);
+            // A client that names ids expects all of them, as after a reconciliation.
+            let named = filter.ids.as_ref().map_or(0, Vec::len) as u64;
+            let limit = filter.limit.unwrap_or(config.default_limit.max(named));
             filter.limit = Some(limit.min(config.max_limit));
         }
         if filters.iter().any(|filter| self.needs_auth_for(filter)) {

@@ -41,6 +41,8 @@ pub const AUTH: u16 = 22_242;
 pub const HTTP_AUTH: u16 = 27_235;
 /// A slot of a box with the mail of a private topic (`docs/spec/mailbox.md`).
 pub const MAIL: u16 = 34_869;
+/// Reports (NIP-56) and mute lists (NIP-51), by which moderators decide.
+pub const MODERATION: [u16; 2] = [1_984, 10_000];
 
 /// A part of a topic's events. Gateways reconcile the parts one by one, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

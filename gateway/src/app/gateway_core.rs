@@ -262,7 +262,7 @@ impl RulesFingerprint {
         let mut hash = DefaultHasher::new();
         // A new version may decide differently.
         let version = env!("CARGO_PKG_VERSION");
-        let settings = (version, &config.limits, limits_fingerprint(config));
+        let settings = (version, limits_fingerprint(config));
         format!("{settings:?}").hash(&mut hash);
         let (plugins, _) = plugins::dir(&config.plugins, data_dir.path());
         let grants = data_dir.path().join(plugins::package::grants::FILE_NAME);
@@ -281,12 +281,12 @@ impl RulesFingerprint {
     }
 }
 
-/// Changes with the settings by which stored events are removed.
+/// Changes with the settings by which events are refused or removed.
 fn limits_fingerprint(config: &Config) -> u64 {
     let limits =
         (&config.retention, config.storage.max_bytes, &config.budget, &config.topic_budget);
     let mut hash = DefaultHasher::new();
-    format!("{limits:?}").hash(&mut hash);
+    format!("{:?} {limits:?}", config.limits).hash(&mut hash);
     hash.finish()
 }
 

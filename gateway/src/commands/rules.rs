@@ -196,6 +196,14 @@ impl Command for Ban {
     }
 }
 
+/// A running mailbox notices by itself that a ban has ended.
+async fn fetch_mail_again(gateway: &Context) -> Result<(), CommandError> {
+    if gateway.running.is_none() {
+        gateway.store.forget_mail_receipts().await?;
+    }
+    Ok(())
+}
+
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Unban(pub Rule);
 
@@ -216,6 +224,7 @@ impl Command for Unban {
         let is_banned = target.is_banned(&moderator.moderation.rules());
         if is_banned {
             moderator.unban(gateway.actor, target).await?;
+            fetch_mail_again(gateway).await?;
         }
         Ok(Changed::new(target, !is_banned && !was_dropped))
     }
@@ -245,6 +254,9 @@ impl Command for Allow {
         let (moderator, (target, reason)) = (gateway.moderator()?, self.0.check()?);
         let before = moderator.moderation.rules();
         moderator.allow(gateway.actor, target, reason).await?;
+        if target.is_banned(&before) {
+            fetch_mail_again(gateway).await?;
+        }
         let was_banned = Some(target.is_banned(&before));
         Ok(Changed { was_banned, ..Changed::new(target, target.is_allowed(&before)) })
     }

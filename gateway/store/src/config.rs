@@ -87,9 +87,6 @@ max_bytes = 2000000000
 /// covers them.
 pub const EXEMPT: [u16; 6] = [0, 3, 5, 62, 10_002, nostr_gateway_protocol::inbox::CARD];
 
-/// Reports and mute lists. A rule without `kinds` spares those of admitted people, because moderation rests on them.
-pub(crate) const MODERATION: [u16; 2] = [1_984, 10_000];
-
 impl RetentionConfig {
     pub fn covers(&self, kind: u16) -> bool {
         if self.kinds.is_empty() { !EXEMPT.contains(&kind) } else { self.kinds.contains(&kind) }

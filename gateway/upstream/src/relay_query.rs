@@ -66,6 +66,12 @@ impl QueryPart {
             .is_none_or(|kinds| kinds.iter().any(|kind| context::has_context(*kind)))
     }
 
+    /// Whether it selects the reports or mute lists of certain authors. Retention spares those of moderators.
+    pub fn selects_moderation(&self) -> bool {
+        let mut selected_kinds = self.filter.kinds.iter().flatten();
+        self.filter.authors.is_some() && selected_kinds.any(|kind| kinds::MODERATION.contains(kind))
+    }
+
     /// Whether the event is certainly one of its own. Only the relay can tell that for a search.
     fn selects(&self, event: &Event) -> bool {
         self.concerning.is_none()

@@ -90,6 +90,25 @@ async fn a_stream_that_is_added_again_says_what_it_inherits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stream_fetches_a_mute_list_that_retention_spares() {
+    let moderator = Keys::generate();
+    let mutes = [events::event(&moderator, 10_000, "", &[], events::now() - 60 * 86_400)];
+    let relay = ReferenceRelay::start(&mutes).await;
+    let key = moderator.public_key().to_hex();
+    let gateway = GatewayBuilder::new(GATEWAY, "A")
+        .topics(&["town"])
+        .set("access", "pubkeys", &format!("[{key:?}]"))
+        .table("[[retention]]\nmax_age_s = 2592000")
+        .start()
+        .await;
+    let filter = json!({"authors": [key], "kinds": [5, 1_984, 10_000]}).to_string();
+    let add = ["upstream", "add", &relay.url(), "--topic", "town", "--filter", &filter];
+    gateway.command(&add).await.assert_success();
+    assert_has_exactly("the topic", &gateway.topic_url("town"), &mutes, Duration::from_secs(60))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unreachable_relay_needs_force_and_a_missing_topic_is_reported() {
     let builder = GatewayBuilder::new(GATEWAY, "A");
     let url = format!("ws://127.0.0.1:{}", free_port());

@@ -376,6 +376,7 @@ declare namespace Reply {
 		name: TopicName;
 		revoked_guests?: Array<string>;
 		uncollected?: Array<MailReach>;
+		uninformed?: Array<string>;
 	};
 	type LimitsSummary = {
 		kv_bytes?: number | null;
@@ -836,6 +837,7 @@ declare namespace Reply {
 		already: boolean;
 		name: TopicName;
 		origin: string;
+		other_right?: string | null;
 		room?: string | null;
 		url?: string | null;
 	};

@@ -14,8 +14,8 @@ const ACCEPTED_LIMIT: &str = "size_limit_accepted";
 const LIMITS: &str = "limits";
 pub(super) const HAS_EVICTED: &str = "limits_have_evicted";
 
-const FORGET_PROGRESS: &str = "DELETE FROM upstream_down; \
-     UPDATE private_topics SET details = json_remove(details, '$.mailbox.progress') WHERE json_valid(details)";
+const FORGET_MAIL_RECEIPTS: &str = "UPDATE private_topics \
+     SET details = json_remove(details, '$.mailbox.progress') WHERE json_valid(details)";
 
 impl Store {
     /// The problem that the limit removes kept events or cannot be met, unless it was dismissed for this limit.
@@ -46,30 +46,44 @@ impl Store {
         self.change(move |connection| connection.execute(sql, values)).await.map(drop)
     }
 
-    /// Records the fingerprint of retention, budgets and the size limit. If it has changed, and the former limits have
-    /// removed events, streams and mailboxes forget their progress, and so fetch what fits now. Call it before they
-    /// and the maintenance start.
+    /// Records the fingerprint of the limits. If it has changed, mailboxes forget their receipts, and so fetch what
+    /// fits now. So do streams, if the former limits have removed events. Call it before these and the maintenance start.
     ///
     /// # Errors
     /// When the database cannot be read or written.
     pub async fn set_limits_fingerprint(&self, fingerprint: u64) -> Result<(), StoreError> {
-        if self.saved_number(LIMITS).await? == fingerprint {
+        let former = self.saved_number(LIMITS).await?;
+        if former == fingerprint {
             return Ok(());
         }
         let has_evicted = self.saved_number(HAS_EVICTED).await? != 0;
         if has_evicted {
             tracing::info!("the limits have changed; streams read their history again");
         }
+        let has_events = self.stored_at_start() > 0;
         let saved = self.change(move |connection| {
             if has_evicted {
-                connection.execute_batch(FORGET_PROGRESS)?;
+                connection.execute("DELETE FROM upstream_down", [])?;
             }
+            connection.execute(FORGET_MAIL_RECEIPTS, [])?;
             let sql = "DELETE FROM state WHERE name IN (?1, ?2)";
             connection.execute(sql, [HAS_EVICTED, ACCEPTED_LIMIT])?;
             let sql = "REPLACE INTO state (name, value) VALUES (?1, ?2)";
+            if former == 0 && has_events {
+                // Earlier releases did not record whether a limit had removed events.
+                connection.execute(sql, (HAS_EVICTED, 1))?;
+            }
             connection.execute(sql, (LIMITS, fingerprint.cast_signed()))
         });
         saved.await.map(drop)
+    }
+
+    /// Makes members mail again what was refused or removed here. It has no effect on a running mailbox.
+    ///
+    /// # Errors
+    /// When the database cannot be written.
+    pub async fn forget_mail_receipts(&self) -> Result<(), StoreError> {
+        self.change(|connection| connection.execute(FORGET_MAIL_RECEIPTS, [])).await.map(drop)
     }
 
     /// A value of the table `state`; 0 if there is none.

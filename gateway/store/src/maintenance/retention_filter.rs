@@ -14,14 +14,11 @@ use nostr_gateway_pipeline::{
     Owners,
     budget::{Authors, Class, Pool},
 };
-use nostr_gateway_protocol::{Event, TopicName};
+use nostr_gateway_protocol::{Event, TopicName, kinds::MODERATION};
 use parking_lot::RwLock;
 
 use super::selection::CUTOFF_MARGIN_S;
-use crate::{
-    config::{MODERATION, RetentionConfig},
-    write::tombstones::is_lasting,
-};
+use crate::{config::RetentionConfig, write::tombstones::is_lasting};
 
 /// The retention rules, as checked for new events. Without rules, a check costs one atomic load.
 #[derive(Default)]

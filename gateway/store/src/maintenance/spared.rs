@@ -3,12 +3,15 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use nostr_gateway_protocol::{PublicKey, inbox::CARD, kinds::GIFT_WRAP};
+use nostr_gateway_protocol::{
+    PublicKey,
+    inbox::CARD,
+    kinds::{GIFT_WRAP, MODERATION},
+};
 use rusqlite::{Connection, params_from_iter};
 
 use super::retention_filter::RetentionCutoff;
 use crate::{
-    config::MODERATION,
     memory, open,
     tag_index::TagIndex,
     tag_keys::tag_key,

@@ -289,7 +289,9 @@ impl<'a> Backfill<'a> {
             }
             history => history.since(now),
         };
-        Some(since.max(self.kept_since()).max(wanted.filter.since.unwrap_or(0)))
+        let kept_since =
+            if wanted.selects_moderation() { self.source.takes_since() } else { self.kept_since() };
+        Some(since.max(kept_since).max(wanted.filter.since.unwrap_or(0)))
     }
 
     /// Events that all topics would evict, or that are too old to be accepted, are not fetched.

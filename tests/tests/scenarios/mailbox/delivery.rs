@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, scripted::ScriptedRelay};
-use nostr_sdk::Keys;
+use nostr_sdk::{Keys, ToBech32};
 use serde_json::json;
 
 use super::{filled_slots, friends, mail_until, start_relay};
@@ -73,6 +73,27 @@ async fn a_note_from_next_year_does_not_block_the_box() {
     becomes(&bob, &ordinary).await;
     bob.interrupt().await;
     mail_until(&ada.restart().await, 1, "collected").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mail_brings_back_an_author_that_is_unbanned_while_the_gateway_is_stopped() {
+    let relay = start_relay().await;
+    let (mut ada, [mut bob]) = friends(["Bob"], &[relay.url()]).await;
+    let all = notes(1, "note");
+    publish(&ada, &all).await;
+    mail_until(&ada, 1, "collected").await;
+    ada.interrupt().await;
+    bob.interrupt().await;
+    for command in ["ban", "unban"] {
+        run(&bob, &format!("{command} {}", all[0].pubkey.to_bech32().unwrap())).await;
+    }
+    let mut bob = bob.restart().await;
+    run(&bob, "topic mailbox den").await;
+    bob.interrupt().await;
+    let mut ada = ada.restart().await;
+    run(&ada, "topic mailbox den").await;
+    ada.interrupt().await;
+    becomes(&bob.restart().await, &all).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -67,6 +67,9 @@ impl RelayProbe {
             format!("it returns {}matching events", if has_events { "" } else { "no " })
         }));
         let mut text = format!("{}\n", escaped(&found.join("; ")));
+        if self.software.as_deref() == Some("nostr-gateway") {
+            text += "on the same machine, a gateway's plain URL also serves its private topics; name /topic/NAME\n";
+        }
         if self.has_events == Some(false) {
             text += "if it has such events, it may ignore broad filters: name two of kinds, authors and tags\n";
         }

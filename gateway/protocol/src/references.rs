@@ -26,14 +26,13 @@ impl Reference {
 
 /// The shortest identifier is `note1…`.
 const MIN_WORD_BYTES: usize = 63;
+const ROOM_ID_BYTES: usize = 8;
 
 /// The references in tags (NIP-10, NIP-18, NIP-22, NIP-25) and in the content: mentions (NIP-27), links to
 /// web clients, and the ids of embedded events.
 pub fn of(event: &Event) -> BTreeSet<Reference> {
     tagged(event).chain(words(event)).filter_map(Reference::from_text).collect()
 }
-
-const ROOM_ID_BYTES: usize = 8;
 
 /// The references whose relay hint is the URL of a topic at some gateway, each with the name of that topic.
 pub fn topic_hints(event: &Event) -> Vec<(Reference, String)> {

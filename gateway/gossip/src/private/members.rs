@@ -208,9 +208,7 @@ impl MemberView<'_> {
             }
             let mut uninformed = self.topic.members_before(exclusion.epoch);
             // A member that has joined later never knew the removed one.
-            uninformed.retain(|id| {
-                self.epochs.member_since(*id).is_some_and(|since| since <= exclusion.issued_at)
-            });
+            uninformed.retain(|id| self.epochs.was_listed_at(*id, exclusion));
             if !uninformed.is_empty() {
                 removals.push(Removal {
                     id: removed.to_string(),

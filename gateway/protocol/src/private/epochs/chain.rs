@@ -79,6 +79,12 @@ impl Chain {
         own.last().map_or(self.head.header().issued_at, |(_, header)| header.issued_at)
     }
 
+    /// The latest time in the rosters before this epoch.
+    pub fn latest_time_before(&self, epoch: u64) -> Option<u64> {
+        let earlier = self.links.iter().take_while(|(_, header)| header.place.epoch < epoch);
+        earlier.map(|(_, header)| header.issued_at).max()
+    }
+
     pub fn contains(&self, hash: RosterHash) -> bool {
         self.place_of(hash).is_some()
     }

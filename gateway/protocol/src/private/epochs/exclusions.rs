@@ -98,6 +98,15 @@ impl Epochs {
         if lifts(since) > 0 { self.epoch_since() } else { Some(since) }
     }
 
+    /// Whether a member was listed when this exclusion was issued. The admin's clock may have been set back in between,
+    /// so the times of earlier rosters count, too.
+    pub fn was_listed_at(&self, member: MemberId, exclusion: &Exclusion) -> bool {
+        let earlier =
+            self.chain.as_ref().and_then(|chain| chain.latest_time_before(exclusion.epoch));
+        let until = exclusion.issued_at.max(earlier.unwrap_or(0));
+        self.member_since(member).is_some_and(|since| since <= until)
+    }
+
     /// Compares the known chains with the one that is about to become the present one.
     pub(super) fn record_exclusions(&mut self, new: &Chain) {
         if let Some(seen) = self.newer_chain.take() {

@@ -660,3 +660,21 @@ fn a_hand_over_can_be_encoded_and_decoded() {
     let UnverifiedRoster { header, .. } = handover.roster;
     assert_eq!(header.place.epoch, 2);
 }
+
+#[test]
+fn a_clock_that_was_set_back_hides_no_member_from_before_an_exclusion() {
+    let (mut members, _) = private_topic(3);
+    let admin = &mut members[0];
+    admin.now = NOW - 3_600;
+    admin.rotate(&[3], 0);
+
+    admin.now = NOW + 60;
+    let mut newcomer = Member::accept(4, &admin.invite(Uses::Once));
+    assert!(meet(&mut newcomer, admin));
+    admin.step(Input::Command(Command::Renew));
+
+    let exclusion = admin.epochs.exclusions()[&id(3)];
+    assert!(admin.epochs.was_listed_at(id(2), &exclusion));
+    assert_eq!(admin.epochs.member_since(id(4)), Some(NOW + 60));
+    assert!(!admin.epochs.was_listed_at(id(4), &exclusion));
+}

@@ -96,6 +96,7 @@ impl App {
             discovery: config.discovery.clone(),
             owners: owners.clone(),
             sites,
+            secrets: config.secrets.clone(),
             trusted_origins: config.relay.trusted_origins.clone(),
             phone: ports.phone,
             proxy_listen: banner.proxy.clone(),

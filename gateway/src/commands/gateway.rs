@@ -20,7 +20,9 @@ use crate::{
     problems::Problems,
     protocol::TopicName,
     relay::Moderator,
+    secrets::{self, config::SecretsConfig},
     store::{Store, refusals::RefusalLog},
+    tasks,
     upstream::Streams,
 };
 
@@ -50,6 +52,7 @@ pub struct Running {
     pub page: Option<(String, Arc<Sessions>)>,
     pub endpoint: EndpointConfig,
     pub discovery: DiscoveryConfig,
+    pub secrets: SecretsConfig,
     pub sites: Sites,
     pub trusted_origins: Vec<String>,
     pub phone: Phone,
@@ -84,6 +87,14 @@ impl Gateway {
 
     pub(super) fn secrets(&self) -> Result<&dyn SecretStore, CommandError> {
         Ok(&**present(&self.secrets)?)
+    }
+
+    /// Why the next start could not open `secrets.age`. A running gateway has read it only once, and works from memory.
+    pub(super) async fn secrets_file_fault(&self) -> Result<Option<String>, CommandError> {
+        let Some(running) = &self.running else { return Ok(None) };
+        let (config, data_dir) = (running.secrets.clone(), self.data_dir.clone());
+        let probed = tasks::blocking(move || secrets::probe_backup(&config, &data_dir, &data_dir));
+        Ok(probed.await?.err().map(|error| error.to_string()))
     }
 
     pub(super) fn running(&self) -> Result<&Running, CommandError> {

@@ -351,12 +351,16 @@ impl Command for Doctor {
             gateway.store.note_failure(failure);
         }
         let place = store.location().as_str();
-        checks.push(match secrets {
-            Ok(()) => {
+        checks.push(match (secrets, gateway.secrets_file_fault().await?) {
+            (Ok(()), Some(fault)) => CheckResult::new(KEYRING, CheckStatus::Failed, fault).advise(
+                "put the key back before the gateway stops. If it is lost, save the admin keys of private \
+                 topics now, with `topic export-admin`",
+            ),
+            (Ok(()), None) => {
                 let found = format!("secrets are stored in: {place}; write, read and delete work");
                 CheckResult::new(KEYRING, CheckStatus::Ok, found)
             }
-            Err(error) => CheckResult::new(KEYRING, CheckStatus::Failed, error.to_string()).advise(
+            (Err(error), _) => CheckResult::new(KEYRING, CheckStatus::Failed, error.to_string()).advise(
                 "the gateway keeps running with the secrets it has loaded, but cannot save new \
                  ones: unlock the keyring or start its service, or repair the file named above",
             ),

@@ -302,6 +302,37 @@ async fn a_start_without_a_session_bus_uses_the_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backup_and_doctor_notice_secrets_that_the_next_start_cannot_open() {
+    let mut gateway = builder("file").start().await;
+    let (data_dir, backups) = (gateway.data_dir(), tempfile::tempdir().unwrap());
+    let fault = async |name: &str| {
+        let file = backups.path().join(name);
+        let written = gateway.command(&["backup", file.to_str().unwrap(), "--json"]).await.json();
+        written["secrets_fault"].as_str().unwrap_or_default().to_owned()
+    };
+    assert_eq!(fault("sound").await, "");
+
+    let mut sealed = fs::read(data_dir.join("secrets.age")).unwrap();
+    *sealed.last_mut().unwrap() ^= 1;
+    fs::write(data_dir.join("secrets.age"), sealed).unwrap();
+    assert!(fault("damaged").await.contains("damaged"));
+    // Its trial writes the file again.
+    gateway.command(&["doctor"]).await;
+    assert_eq!(fault("written again").await, "");
+
+    let (key, aside) = (data_dir.join("secrets.key"), backups.path().join("key"));
+    fs::rename(&key, &aside).unwrap();
+    assert!(fault("without key").await.contains("its key is missing"));
+    let checked = gateway.command(&["doctor"]).await;
+    assert!(checked.stdout.contains("put the key back"), "{}", checked.stdout);
+
+    fs::rename(&aside, &key).unwrap();
+    let endpoint = gateway.endpoint.clone();
+    gateway.interrupt().await;
+    assert_eq!(gateway.restart().await.endpoint, endpoint);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_passphrase_decrypts_the_file_and_is_never_shown() {
     let builder = builder("auto");
     fs::create_dir_all(builder.data_dir()).unwrap();

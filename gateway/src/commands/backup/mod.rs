@@ -63,6 +63,9 @@ pub struct Written {
     #[serde(default)]
     damaged_files: Vec<String>,
     secrets: Secrets,
+    /// Why the secrets in the backup cannot be opened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    secrets_fault: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -129,6 +132,7 @@ impl Command for Backup {
             topic_files: copied.topic_files,
             damaged_files: copied.damaged_files,
             secrets,
+            secrets_fault: gateway.secrets_file_fault().await?,
         })
     }
 
@@ -160,6 +164,13 @@ impl Command for Backup {
         }
         text +=
             "The configuration file, with streams, the timeline and the outbox, is not included.\n";
+        if let Some(fault) = &reply.secrets_fault {
+            return text
+                + &format!(
+                    "warning: the secrets in this backup cannot be opened: {fault}\n\
+                     Run `nostr-gateway doctor` before the gateway stops, and then back up again.\n"
+                );
+        }
         text + match reply.secrets {
             Secrets::WithKey => {
                 "Keep this file private: it contains this gateway's secrets and their key.\n"

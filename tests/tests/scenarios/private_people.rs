@@ -125,6 +125,9 @@ async fn a_guest_gets_one_topic_until_that_is_undone() {
     gateway.add_owner(&owner).await;
     let said = run(&gateway, &format!("topic disallow den {}", owner.public_key())).await;
     assert!(said.contains("can still use den: it is an owner"), "{said}");
+    run(&gateway, &format!("topic allow den {}", owner.public_key())).await;
+    let said = run(&gateway, &format!("owner remove {}", owner.public_key())).await;
+    assert!(said.contains("it still reads den as a guest"), "{said}");
 
     let mut phone = connect(url).await.unwrap();
     assert!(run(&gateway, "topic leave den --forget-admin-key").await.contains(&npub));

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     Audited, Command, CommandError, Context, Entry, entry,
-    format::{duration, table},
+    format::{duration, joined, table},
 };
 use crate::{
     clock::unix_now,
@@ -177,6 +177,9 @@ pub struct Removed {
     #[serde(default)]
     timeline: bool,
     npub: String,
+    /// The private topics that it still reads, as a guest or a reader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    still_reads: Vec<String>,
 }
 
 impl Command for OwnerRemove {
@@ -189,7 +192,13 @@ impl Command for OwnerRemove {
         let timeline = streams
             .iter()
             .any(|(config, _)| config.is_timeline() && config.follow.contains(&self.key));
-        Ok(Removed { npub: self.key.npub(), timeline })
+        let private = &gateway.private;
+        let mut topics = private.names();
+        topics.retain(|name| {
+            private.guests(name).contains(&self.key) || private.readers(name).contains(&self.key)
+        });
+        let still_reads = topics.iter().map(|name| name.as_str().to_owned()).collect();
+        Ok(Removed { npub: self.key.npub(), timeline, still_reads })
     }
 
     fn audit(&self, _: Option<&Removed>) -> Audited {
@@ -206,7 +215,14 @@ impl Command for OwnerRemove {
         } else {
             ""
         };
-        format!("{} is no longer an owner{rest}\n", reply.npub)
+        let mut text = format!("{} is no longer an owner{rest}\n", reply.npub);
+        if !reply.still_reads.is_empty() {
+            text += &format!(
+                "warning: it still reads {} as a guest or reader; see `nostr-gateway topic disallow`\n",
+                joined(&reply.still_reads)
+            );
+        }
+        text
     }
 }
 

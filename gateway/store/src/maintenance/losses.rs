@@ -14,8 +14,12 @@ const ACCEPTED_LIMIT: &str = "size_limit_accepted";
 const LIMITS: &str = "limits";
 pub(super) const HAS_EVICTED: &str = "limits_have_evicted";
 
+/// Of the progress with each member, only the time of the last report stays: the member ignores one that is not later.
 const FORGET_MAIL_RECEIPTS: &str = "UPDATE private_topics \
-     SET details = json_remove(details, '$.mailbox.progress') WHERE json_valid(details)";
+     SET details = json_replace(details, '$.mailbox.progress', json(( \
+         SELECT json_group_object(key, json_object('written_at', coalesce(value ->> 'written_at', 0))) \
+         FROM json_each(details, '$.mailbox.progress')))) \
+     WHERE json_valid(details)";
 
 impl Store {
     /// The problem that the limit removes kept events or cannot be met, unless it was dismissed for this limit.
@@ -47,7 +51,8 @@ impl Store {
     }
 
     /// Records the fingerprint of the limits. If it has changed, mailboxes forget their receipts, and so fetch what
-    /// fits now. So do streams, if the former limits have removed events. Call it before these and the maintenance start.
+    /// fits now. Streams read their history again if the former limits have removed events. Call it before any of
+    /// these, or the maintenance, starts.
     ///
     /// # Errors
     /// When the database cannot be read or written.

@@ -173,10 +173,8 @@ impl Maintenance {
                     "the database exceeds storage.max_bytes, and nothing more can be removed"
                 );
             }
-            self.save_numbers(vec![(
-                EXCEEDED_LIMIT,
-                if is_exceeded { limit.max_bytes } else { 0 },
-            )])?;
+            let exceeded_limit = if is_exceeded { limit.max_bytes } else { 0 };
+            self.save_numbers(vec![(EXCEEDED_LIMIT, exceeded_limit)])?;
             limit.is_exceeded = is_exceeded;
         }
         let has_lower_cutoffs = has_room

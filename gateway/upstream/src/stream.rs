@@ -226,9 +226,6 @@ impl Stream {
 
     /// Starts the stream's tasks in this group. The stream ends with the group.
     pub async fn run(self: Arc<Self>, tasks: Tasks) {
-        if self.config.direction.is_down() {
-            self.record_destination().await;
-        }
         // A copy, because each stream decides itself whether to authenticate.
         let mut options = self.setup.options.clone();
         if self.config.auth {
@@ -236,6 +233,15 @@ impl Stream {
             let Some(key) = key else { return };
             self.state().key = key.public_key().to_bech32().ok();
             options.auth = Some(key);
+        }
+        // The status lists the configured relays at once, but nothing may read saved progress yet.
+        if self.follow.is_none() {
+            let urls = self.config.urls.iter();
+            let relays = urls.filter_map(|url| self.prepare(url, &options, &tasks)).collect();
+            self.state().relays = relays;
+        }
+        if self.config.direction.is_down() {
+            self.record_destination().await;
         }
         if let Some(context) = self.context.clone() {
             let token = tasks.token().clone();
@@ -251,10 +257,11 @@ impl Stream {
             tasks.spawn("upstream follow", following);
             return;
         }
-        let relays: Vec<ConfiguredRelay> =
-            self.config.urls.iter().filter_map(|url| self.start(url, &options, &tasks)).collect();
+        let relays = Vec::from_iter(self.state().relays.iter().map(|named| named.relay.clone()));
         tracing::info!(stream = self.config.name, relays = relays.len(), "stream started");
-        self.state().relays = relays;
+        for relay in relays {
+            tasks.spawn("upstream relay", relay.run(tasks.token().clone()));
+        }
     }
 
     /// Makes the backfill start over if the stream has other topics than in its last run. After a failure, the next
@@ -316,7 +323,8 @@ impl Stream {
         }
     }
 
-    fn start(
+    /// Creates a configured relay, and starts its publisher, which waits for a connection. The caller runs the relay.
+    fn prepare(
         &self,
         url: &str,
         options: &RelayClientOptions,
@@ -348,7 +356,6 @@ impl Stream {
             tasks.spawn("upstream outbox", up.run(status.clone(), tasks.token().clone()));
             status
         });
-        tasks.spawn("upstream relay", relay.clone().run(tasks.token().clone()));
         Some(ConfiguredRelay { relay, _demand: demand, up })
     }
 

@@ -243,8 +243,8 @@ async fn a_closed_subscription_is_opened_again() {
                     json!(["EOSE", parts[1]]),
                     json!(["CLOSED", parts[1], "error: closing idle subscriptions"]),
                 ],
-                // Only a live subscription has no bounds, and asks for one event.
-                _ if parts[2]["limit"] != 1 || parts[2].get("since").is_some() => {
+                // Only a live subscription covers all time, and asks for one event.
+                _ if parts[2]["limit"] != 1 || parts[2]["since"].as_u64() > Some(1) => {
                     vec![json!(["EOSE", parts[1]])]
                 }
                 _ => vec![

@@ -61,6 +61,14 @@ macro_rules! gateway_binary {
     }};
 }
 
+/// The path of libfaketime, for `LD_PRELOAD`. The program `faketime` cannot be asked for it: it fails if a killed process
+/// with the same process id has left its semaphore.
+pub fn libfaketime() -> String {
+    let folders = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
+    let mut paths = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
+    paths.find(|path| path.exists()).expect("libfaketime").display().to_string()
+}
+
 /// Prints a line that is visible without `--nocapture`, for measurements.
 pub fn report(line: &str) {
     use std::io::Write;

@@ -1,12 +1,14 @@
 //! Takes the network away from one of two gateways, in the ways that happen to a laptop.
 
-use std::{fs, process::Command, sync::Arc, time::Duration};
+use std::{fs, sync::Arc, time::Duration};
 
 use nostr_sdk::{Event, Keys};
 use tokio::time::{Instant, sleep};
 
 use super::{GIVE_UP, TOPIC, on_host};
-use crate::{Gateway, Network, RawClient, assert_events::assert_has_exactly, events, netns::ip};
+use crate::{
+    Gateway, Network, RawClient, assert_events::assert_has_exactly, events, libfaketime, netns::ip,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outage {
@@ -40,10 +42,8 @@ pub async fn outage(binary: &str, network: &Network, outage: Outage) -> Duration
         Outage::LateNetwork => (0..2).for_each(|host| on(host, "link set eth0 down".to_owned())),
         Outage::Sleep => {
             fs::write(&clock, "-1h").unwrap();
-            let library =
-                Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
             b = b
-                .env("LD_PRELOAD", String::from_utf8(library.unwrap().stdout).unwrap().trim())
+                .env("LD_PRELOAD", &libfaketime())
                 .env("FAKETIME_TIMESTAMP_FILE", clock.to_str().unwrap())
                 .env("FAKETIME_CACHE_DURATION", "1")
                 .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");

@@ -1,8 +1,8 @@
 //! Tests synchronization between gateways that differ in rules, clocks or capabilities, or missed gossip.
 
-use std::{fs, path::PathBuf};
-
-use nostr_gateway_tests::{Child, Gateway, GatewayBuilder, RawClient, events, poll_until, report};
+use nostr_gateway_tests::{
+    Child, Gateway, GatewayBuilder, RawClient, events, libfaketime, poll_until, report,
+};
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
@@ -123,11 +123,8 @@ async fn repeated_sync_transfers_nothing_despite_different_rules() {
 
 /// Shifts only the wall clock of a gateway by this many seconds. Needs libfaketime.
 pub fn with_clock(builder: GatewayBuilder, seconds: i64) -> GatewayBuilder {
-    let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-    let mut found = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-    let library = found.find(|path: &PathBuf| path.exists()).expect("libfaketime");
     builder
-        .env("LD_PRELOAD", &library.display().to_string())
+        .env("LD_PRELOAD", &libfaketime())
         .env("FAKETIME", &format!("{seconds:+}"))
         .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
         .env("NO_FAKE_STAT", "1")

@@ -1,11 +1,11 @@
 //! Follows a problem from its listing to its end, and moves a gateway through time.
 
-use std::{fs, path::PathBuf, process::Command, time::Duration};
+use std::{fs, path::PathBuf, time::Duration};
 
 use nostr_gateway::pipeline::problems::{Problem, ProblemCode};
 use nostr_gateway_tests::{
-    CommandResult, Gateway, GatewayBuilder, RawClient, ScriptedRelay, events, plugins::replace,
-    poll_until, scripted::Script,
+    CommandResult, Gateway, GatewayBuilder, RawClient, ScriptedRelay, events, libfaketime,
+    plugins::replace, poll_until, scripted::Script,
 };
 use nostr_sdk::{Event, Keys};
 use tokio::time::{Instant, sleep};
@@ -190,10 +190,8 @@ impl Clock {
     pub fn with_timers(builder: GatewayBuilder) -> (GatewayBuilder, Self) {
         let clock = Self(builder.config_file().with_file_name("clock"));
         clock.set_ahead(0);
-        let found = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
-        let library = String::from_utf8(found.expect("faketime").stdout).unwrap();
         let builder = builder
-            .env("LD_PRELOAD", library.trim())
+            .env("LD_PRELOAD", &libfaketime())
             .env("FAKETIME_TIMESTAMP_FILE", clock.0.to_str().unwrap())
             // A jump must not take effect later, when it would time out a request.
             .env("FAKETIME_NO_CACHE", "1")

@@ -267,11 +267,7 @@ export function plugins({ overview, refresh }) {
 		];
 	}
 	const list = region((/** @type {Parameters<typeof cells>[0][]} */ all) =>
-		table(
-			["Plugin", "State", "Verdicts since the start", ""],
-			all.map(cells),
-			"No plugin is installed.",
-		),
+		table(["Plugin", "State", "Verdicts since the start", ""], all.map(cells), "No plugin is installed."),
 	);
 	const shipped = region((/** @type {Reply.ShippedPlugin[]} */ all) => [
 		all.map((plugin) =>

@@ -740,6 +740,7 @@ declare namespace Reply {
 	};
 	type Removed = {
 		npub: string;
+		still_reads?: Array<string>;
 		timeline: boolean;
 	};
 	type Restoring = {
@@ -1063,6 +1064,7 @@ declare namespace Reply {
 		holds: Array<string>;
 		plugin_files: number;
 		secrets: Secrets;
+		secrets_fault?: string | null;
 		topic_files: number;
 	};
 }

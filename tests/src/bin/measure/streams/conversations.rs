@@ -19,6 +19,8 @@ use crate::setup::{Setup, TOPIC, has_stored, settle, stored};
 
 const DAY_S: u64 = 86_400;
 const TIMEOUT: Duration = Duration::from_secs(400);
+/// The owner's relay is asked for the answers to each note, at 12 filters a minute.
+const COMPLETE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 fn people(count: usize) -> Vec<Keys> {
     (0..count).map(|_| Keys::generate()).collect()
@@ -157,11 +159,11 @@ pub async fn timeline(setup: &Setup) -> Vec<Row> {
     client.live("notes").await;
     let first = started_at.elapsed().as_secs_f64();
     drop(client);
-    while !is_complete(&gateway).await && started_at.elapsed() < TIMEOUT {
-        sleep(Duration::from_secs(1)).await;
-    }
-    let (complete, work) = (started_at.elapsed().as_secs_f64(), cpu_seconds(&gateway));
     let all = 1 + follows * (3 + 2 * notes_each);
+    let _ = timeout(TIMEOUT, has_stored(&gateway, all, 10 * POLL_INTERVAL)).await;
+    let arrived = started_at.elapsed().as_secs_f64();
+    becomes_complete(&gateway).await;
+    let (complete, work) = (started_at.elapsed().as_secs_f64(), cpu_seconds(&gateway));
     let missing = all as f64 - stored(&gateway).await as f64;
 
     let calm = Duration::from_secs(setup.or(90, 1));
@@ -176,6 +178,7 @@ pub async fn timeline(setup: &Setup) -> Vec<Row> {
             "first ≤ 5 s, complete ≤ 90 s",
         )
         .figure("first notes s", first)
+        .figure("all events s", arrived)
         .figure("complete s", complete)
         .figure("CPU s", work)
         .figure("missing", missing)
@@ -185,6 +188,14 @@ pub async fn timeline(setup: &Setup) -> Vec<Row> {
             .figure("private MB", megabytes)
             .met(idle <= 1.0 && megabytes <= 80.0),
     ]
+}
+
+async fn becomes_complete(gateway: &Gateway) {
+    let deadline = Instant::now() + COMPLETE_TIMEOUT;
+    while !is_complete(gateway).await {
+        assert!(Instant::now() < deadline, "the timeline is not complete, so it cannot be idle");
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 async fn is_complete(gateway: &Gateway) -> bool {

@@ -98,3 +98,35 @@ impl Store {
         Ok(values.pop().map_or(0, i64::cast_unsigned))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::Connection;
+    use serde_json::{Value, json};
+
+    use super::FORGET_MAIL_RECEIPTS;
+
+    fn after_forgetting(details: &Value) -> Value {
+        let database = Connection::open_in_memory().unwrap();
+        database.execute("CREATE TABLE private_topics (details TEXT)", []).unwrap();
+        database.execute("INSERT INTO private_topics VALUES (?1)", [details.to_string()]).unwrap();
+        database.execute(FORGET_MAIL_RECEIPTS, []).unwrap();
+        let saved: String =
+            database.query_row("SELECT details FROM private_topics", [], |row| row.get(0)).unwrap();
+        serde_json::from_str(&saved).unwrap()
+    }
+
+    #[test]
+    fn forgetting_receipts_keeps_only_the_time_of_the_last_report() {
+        let progress = json!({"a": {"written_at": 7, "collected_at": 5}, "b": {"collected_at": 3}});
+        let details = json!({"mailbox": {"progress": progress, "other": 1}});
+        let times = json!({"a": {"written_at": 7}, "b": {"written_at": 0}});
+        assert_eq!(after_forgetting(&details), json!({"mailbox": {"progress": times, "other": 1}}));
+    }
+
+    #[test]
+    fn forgetting_receipts_changes_no_topic_without_a_mailbox() {
+        let details = json!({"other": 1});
+        assert_eq!(after_forgetting(&details), details);
+    }
+}

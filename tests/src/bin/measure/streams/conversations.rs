@@ -160,9 +160,22 @@ pub async fn timeline(setup: &Setup) -> Vec<Row> {
     let first = started_at.elapsed().as_secs_f64();
     drop(client);
     let all = 1 + follows * (3 + 2 * notes_each);
-    let _ = timeout(TIMEOUT, has_stored(&gateway, all, 10 * POLL_INTERVAL)).await;
-    let arrived = started_at.elapsed().as_secs_f64();
-    becomes_complete(&gateway).await;
+    let mut arrived = 0.0;
+    let mut last_count = 0;
+    loop {
+        let is_complete = is_complete(&gateway).await;
+        let count = stored(&gateway).await;
+        if count > last_count {
+            last_count = count;
+            arrived = started_at.elapsed().as_secs_f64();
+        }
+        if is_complete {
+            break;
+        }
+        assert!(started_at.elapsed() < COMPLETE_TIMEOUT, "the timeline never becomes idle");
+        // Each look starts a command, whose cost counts for the gateway.
+        sleep(Duration::from_secs(1)).await;
+    }
     let (complete, work) = (started_at.elapsed().as_secs_f64(), cpu_seconds(&gateway));
     let missing = all as f64 - stored(&gateway).await as f64;
 
@@ -188,14 +201,6 @@ pub async fn timeline(setup: &Setup) -> Vec<Row> {
             .figure("private MB", megabytes)
             .met(idle <= 1.0 && megabytes <= 80.0),
     ]
-}
-
-async fn becomes_complete(gateway: &Gateway) {
-    let deadline = Instant::now() + COMPLETE_TIMEOUT;
-    while !is_complete(gateway).await {
-        assert!(Instant::now() < deadline, "the timeline is not complete, so it cannot be idle");
-        sleep(Duration::from_secs(1)).await;
-    }
 }
 
 async fn is_complete(gateway: &Gateway) -> bool {

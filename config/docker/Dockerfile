@@ -46,6 +46,7 @@ USER 999:999
 
 FROM base AS dht
 COPY --from=build /out/dht-testnet /usr/local/bin/
+COPY --from=build /out/share/LICENSE /out/share/third-party-licenses.txt /usr/local/share/nostr-gateway/
 HEALTHCHECK --interval=3s --start-period=1m CMD netstat -lun | grep -q ':6881 '
 ENTRYPOINT ["dht-testnet"]
 

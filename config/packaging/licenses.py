@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """Prints the license notices of the crates in the gateway and in the shipped plugins.
 
+    licenses.py [TARGET]    for a program that is built for another target, like aarch64-unknown-linux-gnu
+
 `cargo metadata` merges the features of a workspace, so the list may have a few crates more than the programs.
 """
 
@@ -48,9 +50,10 @@ def notices(crate: dict) -> set[str]:
 
 
 def main() -> None:
+    target = sys.argv[1] if len(sys.argv) > 1 else "host-tuple"
     plugins = [manifest.parent for manifest in ROOT.glob("plugins/*/plugin.toml")]
     found = [
-        *dependencies(ROOT, "host-tuple", [ROOT / "gateway"]),
+        *dependencies(ROOT, target, [ROOT / "gateway"]),
         *dependencies(ROOT / "plugins", "wasm32-unknown-unknown", plugins),
     ]
     lines = [

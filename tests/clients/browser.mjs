@@ -1,12 +1,8 @@
 // The rule for "/", with client libraries in headless Chromium: Host, Origin and User-Agent are real.
 import assert from "node:assert/strict";
-import { execSync } from "node:child_process";
 import { once } from "node:events";
-import { createServer } from "node:http";
-import { fileURLToPath } from "node:url";
-import { build } from "esbuild";
 import { finalizeEvent, generateSecretKey } from "nostr-tools/pure";
-import { chromium } from "playwright-core";
+import { launch } from "./chromium.mjs";
 import { Inbox, check, ids, now, refusal, topicUrl, url } from "./harness.mjs";
 
 const CACHED = Number(process.env.CACHED_EVENTS ?? 100);
@@ -14,22 +10,7 @@ const cacheUrl = url.replace("127.0.0.1", "localhost");
 const byNewKey = (fields) =>
     finalizeEvent({ kind: 1, created_at: now(), tags: [], content: "", ...fields }, generateSecretKey());
 
-const entryPoints = [fileURLToPath(new URL("browser-page.mjs", import.meta.url))];
-const [bundle] = (await build({ entryPoints, bundle: true, write: false, logLevel: "error" })).outputFiles;
-const browser = await chromium.launch({
-    executablePath: process.env.CHROMIUM ?? execSync("command -v chromium").toString().trim(),
-    args: ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"],
-});
-
-/** Opens a page with an origin of its own. */
-async function open() {
-    const server = createServer((_, response) => response.end("<!doctype html>")).listen(0, "127.0.0.1");
-    await once(server, "listening");
-    const page = await browser.newPage();
-    await page.goto(`http://127.0.0.1:${server.address().port}`);
-    await page.addScriptTag({ content: bundle.text });
-    return page;
-}
+const { browser, open } = await launch("browser-page.mjs");
 const publish = (page, ...values) => page.evaluate((values) => globalThis.publish(...values), values);
 const [client, copier] = [await open(), await open()];
 const feeds = [0, 1, 2].map(() =>

@@ -3,16 +3,18 @@
 //! `tests/clients/run` installs the libraries of other languages and runs this program with all of them.
 //! `cargo test` runs it with the Rust library only.
 //!
-//! Each library has its own program and its own gateway. The program writes `ok CHECK` or `not ok CHECK:
-//! REASON` for each check. With `restart` (graceful) or `crash` (`kill -9`) it requests a restart of the
-//! gateway; the answer on its standard input is `restarted`. The required checks are listed here: a check
-//! that did not run has failed.
+//! Each program has its own gateway. It writes `ok CHECK`, `not ok CHECK: REASON`, or `absent CHECK` if its
+//! library has no such function. With `restart` (graceful) or `crash` (`kill -9`) it requests a restart of the
+//! gateway; the answer on its standard input is `restarted`. The required checks are listed here and in the
+//! table of README.md: a check that did not run has failed.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "test code fails loudly")]
 
 mod rust_sdk;
+mod table;
 
 use std::{
+    collections::BTreeMap,
     convert::identity,
     env,
     path::PathBuf,
@@ -25,6 +27,8 @@ use nostr_gateway_tests::{
     tls::{self, Certificate},
 };
 use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
+
+use table::Outcome;
 
 /// The gateway binary, built from this tree together with this program.
 static GATEWAY: nostr_gateway_tests::GatewayBinary = nostr_gateway_tests::gateway_binary!();
@@ -45,7 +49,7 @@ const MODERATOR: &str = "npub1nzwqkakt2cuhrlwfhme3asrvx4s0xfyadm57tkpu2a39t9hqta
 /// Timeout for the program of one library.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Libraries that run at once. Seven of them start a browser and several gateways. All together overload two cores,
+/// Libraries that run at once. Eight of them start a browser and several gateways. All together overload two cores,
 /// so that a page needs longer to load than its timeout.
 static RUNNING: Semaphore = Semaphore::const_new(3);
 
@@ -59,8 +63,11 @@ struct Library {
 }
 
 impl Library {
-    fn checks(&self) -> impl Iterator<Item = &'static str> {
-        self.required.iter().copied().flatten().copied()
+    /// Returns the expected outcome of each check, by its title.
+    fn checks(&self) -> BTreeMap<String, Outcome> {
+        let required = self.required.iter().copied().flatten();
+        let required = required.map(|&check| (check.to_owned(), Outcome::Passes));
+        required.chain(table::cells(self.name)).collect()
     }
 }
 
@@ -72,7 +79,7 @@ enum Program {
     Own(&'static str),
 }
 
-/// Checks required of every library. They send gift wraps to keys that the gateway does not know.
+/// Checks of nostr-tools, NDK and nostr-sdk. They send gift wraps to keys that the gateway does not know.
 const CHECKS: &[&str] = &[
     "publish",
     "forged",
@@ -91,6 +98,13 @@ const CHECKS: &[&str] = &[
 ];
 
 const LIBRARIES: &[Library] = &[
+    Library {
+        name: "tasks",
+        program: Program::Node("tasks.mjs"),
+        // All its checks are cells of the table.
+        required: &[],
+        configure: GatewayBuilder::store_undeliverable,
+    },
     Library {
         name: "browser",
         program: Program::Node("browser.mjs"),
@@ -245,7 +259,7 @@ const LIBRARIES: &[Library] = &[
     Library {
         name: "old-python",
         program: Program::Python("old.py"),
-        required: &[&["nostr"]],
+        required: &[&["publish"]],
         configure: identity,
     },
     Library {
@@ -271,6 +285,12 @@ async fn main() -> ExitCode {
         rust_sdk::run(url).await;
         return ExitCode::SUCCESS;
     }
+
+    for row in table::rows() {
+        let is_checked = LIBRARIES.iter().any(|library| library.name == row.test);
+        assert!(is_checked, "README.md names the unknown test {:?}", row.test);
+    }
+
     // As with other tests, words select by a part of the name; options are for the standard harness.
     let words: Vec<&String> = arguments.iter().filter(|word| !word.starts_with("--")).collect();
     let installed = env::var_os(NODE).is_some() && env::var_os(PYTHON).is_some();
@@ -319,39 +339,35 @@ async fn run(library: &'static Library) -> (usize, usize) {
     }
     let mut child = Child::spawn(library.name, command);
 
-    let mut seen: Vec<String> = Vec::new();
-    let (mut passed, mut strange) = (0, 0);
+    let mut pending = library.checks();
+    let (mut passed, mut all) = (0, pending.len());
     let deadline = Instant::now() + TIMEOUT;
     let mut lines = 0;
     while let Some(line) = child.next_stdout_line(&mut lines, deadline).await {
         let name = library.name;
-        let (holds, check) = match (line.strip_prefix("ok "), line.strip_prefix("not ok ")) {
-            (Some(check), _) => (true, check),
-            (_, Some(check)) => (false, check),
-            _ if line == "restart" || line == "crash" => {
-                let before = gateway.take().unwrap();
-                gateway = Some(come_back(before, line == "crash").await);
-                child.write_line("restarted").await;
-                continue;
-            }
-            // Other output of a library.
-            _ => continue,
-        };
-        let title = check.split(':').next().unwrap();
-        if library.checks().all(|check| check != title) || seen.iter().any(|other| other == title) {
-            println!("not ok {name} {check} (not a check of this library, or a second time)");
-            strange += 1;
+        if line == "restart" || line == "crash" {
+            let before = gateway.take().unwrap();
+            gateway = Some(come_back(before, line == "crash").await);
+            child.write_line("restarted").await;
             continue;
         }
-        seen.push(title.to_owned());
-        passed += usize::from(holds);
-        println!("{} {name} {check}", if holds { "ok" } else { "not ok" });
+
+        // Libraries write other lines, too.
+        let Some((outcome, check)) = Outcome::from_line(&line) else { continue };
+        let title = check.split(':').next().unwrap();
+        let Some(expected) = pending.remove(title) else {
+            println!("not ok {name} {check} (not a check of this library, or a second time)");
+            all += 1;
+            continue;
+        };
+
+        passed += usize::from(outcome == expected);
+        print_result(name, check, outcome, expected);
     }
 
-    for check in library.checks().filter(|check| seen.iter().all(|seen| seen != check)) {
+    for check in pending.keys() {
         println!("not ok {} {check}: did not run", library.name);
     }
-    let all = library.checks().count() + strange;
     if passed < all {
         print_output(library.name, &child, gateway.as_ref());
     }
@@ -368,6 +384,16 @@ async fn come_back(mut gateway: Gateway, by_crash: bool) -> Gateway {
         assert!(status.success(), "the gateway ended with {status}");
     }
     gateway.restart_in_place().await
+}
+
+fn print_result(name: &str, check: &str, outcome: Outcome, expected: Outcome) {
+    match (outcome, expected) {
+        (Outcome::Passes, Outcome::Passes) => println!("ok {name} {check}"),
+        (Outcome::Fails, Outcome::Passes) => println!("not ok {name} {check}"),
+        (Outcome::Fails, Outcome::Fails) => println!("ok {name} {check} (fails, as with strfry)"),
+        (Outcome::Absent, Outcome::Absent) => println!("ok {name} {check} (no function)"),
+        _ => println!("not ok {name} {check} ({outcome:?}, but README.md expects {expected:?})"),
+    }
 }
 
 fn print_output(name: &str, child: &Child, gateway: Option<&Gateway>) {

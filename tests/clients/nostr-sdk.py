@@ -168,6 +168,24 @@ async def check_subscribe():
     await client.shutdown()
 
 
+async def check_page_back():
+    keys = Keys.generate()
+    notes = [event(keys, 1, "paged", age=n * 60) for n in range(1, 13)]
+    await publish(*notes)
+
+    client, relay = await connect()
+    query = by(keys).limit(5)
+    for expected in (notes[:5], notes[5:10], notes[10:], []):
+        # Longer than the check may take, so that only EOSE can end a page.
+        page = await relay.fetch_events(query, timeout=timedelta(minutes=10))
+        holds(ids(page) == ids(expected), f"{query.as_json()} finds {ids(page)}")
+
+        if page:
+            query = query.until(Timestamp.from_secs(page[-1].created_at().as_secs() - 1))
+
+    await client.shutdown()
+
+
 async def check_topic():
     keys = Keys.generate()
     inside, outside = event(keys, 1, "inside"), event(keys, 1, "outside")
@@ -394,6 +412,7 @@ CHECKS = {
     "publish": check_publish,
     "forged": check_forged,
     "subscribe": check_subscribe,
+    "page back": check_page_back,
     "topic": check_topic,
     "restart": check_restart,
     "crash": check_crash,

@@ -27,6 +27,7 @@ pub async fn run(url: &str) {
     report("publish", sdk.publish().await);
     report("forged", sdk.forged().await);
     report("subscribe", sdk.subscribe().await);
+    report("page back", sdk.page_back().await);
     report("topic", sdk.topic().await);
     report("restart", sdk.comes_back_after("restart").await);
     report("crash", sdk.comes_back_after("crash").await);
@@ -137,6 +138,28 @@ impl Sdk<'_> {
         inbox.event(&live).await?;
         inbox.silence().await;
         ensure!(inbox.all.len() == 4, "{:?}", inbox.all);
+        client.shutdown().await;
+        Ok(())
+    }
+
+    async fn page_back(&mut self) -> Result<()> {
+        let keys = Keys::generate();
+        let notes: Vec<Event> = (1..=12).map(|n| event(&keys, 1, "paged", &[], n * 60)).collect();
+        self.send(&notes.iter().collect::<Vec<_>>()).await?;
+
+        let (client, relay) = self.client(None).await?;
+        let mut filter = by(&keys).limit(5);
+        for expected in [&notes[..5], &notes[5..10], &notes[10..], &[]] {
+            // Shorter than the library's timeout, so that only EOSE can end a page.
+            let page = timeout(REPLY_TIMEOUT / 2, fetch(&relay, filter.clone())).await;
+            let page = page.context("no EOSE")??;
+            ensure!(page == expected, "{filter:?} finds {page:?}");
+
+            if let Some(oldest) = page.last() {
+                filter = filter.until(oldest.created_at - Duration::from_secs(1));
+            }
+        }
+
         client.shutdown().await;
         Ok(())
     }

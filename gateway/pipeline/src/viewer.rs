@@ -73,11 +73,18 @@ pub struct Viewer {
     was_local_user: Option<bool>,
 }
 
-/// What a client's request says about its software. Only plugins use it.
+/// What a client's request says about its software. Any program can forge it.
 #[derive(Default, Debug, PartialEq, Eq)]
 pub struct ClientHeaders {
     pub origin: Option<String>,
     pub user_agent: Option<String>,
+}
+
+impl ClientHeaders {
+    /// Gateways of all releases name themselves so.
+    pub fn is_gateway(&self) -> bool {
+        self.user_agent.as_ref().is_some_and(|name| name.starts_with("nostr-gateway/"))
+    }
 }
 
 /// A relation of a viewer to an event. The store looks it up only if the audience depends on it.

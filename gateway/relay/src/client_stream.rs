@@ -4,6 +4,7 @@
 use std::{
     collections::VecDeque,
     io,
+    net::Shutdown,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -14,6 +15,7 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use nostr_gateway_protocol::client_message;
 use parking_lot::Mutex;
+use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -147,8 +149,12 @@ impl AsyncWrite for ClientStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Does nothing: the stream is closed on drop.
+    /// Ends our direction. The stream can be read until it is dropped.
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+        let Socket { tcp, tls } = &*self.0;
+        if let Some(tls) = tls {
+            tls.lock().close(tcp);
+        }
+        Poll::Ready(SockRef::from(tcp).shutdown(Shutdown::Write))
     }
 }

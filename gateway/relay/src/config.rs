@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use nostr_gateway_pipeline::{section, settings::checks};
+use nostr_gateway_pipeline::{section, settings::checks, viewer::ClientHeaders};
 use nostr_gateway_protocol::{Network, PublicKey};
 use serde::{Deserialize, Serialize};
 
@@ -73,6 +73,9 @@ section! {
         max_limit: u64 = 5_000, Number(1, 1_000_000);
         /// Stored events for a filter without a limit, unless it names more ids; at most `max_limit`.
         default_limit: u64 = 500, Number(1, 1_000_000);
+        /// Tell all clients in EOSE whether a result is complete (NIP-67). With `false`, only other gateways
+        /// get this hint, because some libraries, such as Nostrify, ignore an EOSE that has it.
+        eose_hints: bool = false, Switch;
         /// Events that one synchronization may cover (NIP-77). If there are more, the client gets an error.
         /// It takes 40 bytes of memory per event, and there is memory for four synchronizations
         /// of this size.
@@ -119,6 +122,11 @@ impl RelayConfig {
     /// The configured URLs.
     pub fn urls(&self) -> impl Iterator<Item = &str> {
         self.url.iter().map(String::as_str).filter(|url| !url.is_empty())
+    }
+
+    /// Whether the client with these headers gets the hints of NIP-67. Gateways of all releases understand them.
+    pub(crate) fn sends_eose_hints_to(&self, client: &ClientHeaders) -> bool {
+        self.eose_hints || client.is_gateway()
     }
 
     /// The first listener that other machines may be able to reach.

@@ -97,8 +97,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
         }
     }
 
+    /// Sends what is pending, and ends the connection without a Close frame. The client sees code 1006.
+    pub async fn disconnect(&mut self) {
+        if self.write().await.is_ok() && self.socket.get_mut().inner().shutdown().await.is_ok() {
+            self.linger().await;
+        }
+    }
+
     /// Reads and discards what the client still sends, for a short time. Closing with unread data would
-    /// reset the connection, and the client would not see the close reason.
+    /// reset the connection, and the client would not see our last frames.
     pub async fn linger(&mut self) {
         const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
         const MAX_DRAINED_BYTES: u64 = 8 << 20;

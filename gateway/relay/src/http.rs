@@ -128,7 +128,8 @@ pub(super) async fn answer(
     let page = relay.page.as_ref().filter(|_| has_token(headers, ACCEPT, "text/html"));
     let mut answer = if document::is_requested(headers) {
         let shows_room = document::shows_room(&relay, &scope, &client, &viewer());
-        document::answer(&relay, &scope, Variant { notice, owners_only: false, shows_room })
+        let variant = Variant { notice, owners_only: false, shows_room };
+        document::answer(&relay, &scope, headers, variant)
     } else if let Some(notice) = notice.filter(|_| is_unjoined) {
         with_cors(text(StatusCode::NOT_FOUND, format!("{notice}\n")))
     } else if let Some(page) = page {
@@ -136,7 +137,7 @@ pub(super) async fn answer(
     } else {
         text(StatusCode::OK, greeting(&scope))
     };
-    answer.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+    answer.headers_mut().insert(VARY, HeaderValue::from_static("Accept, User-Agent"));
     answer
 }
 

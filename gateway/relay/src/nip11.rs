@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{Access, RelayConfig};
 
 /// NIPs that are always supported, including 17 and 59: gift wraps are shown only to their recipients.
-const ALWAYS: [u16; 12] = [1, 9, 11, 17, 40, 42, 45, 59, 62, 67, 70, 77];
+const ALWAYS: [u16; 11] = [1, 9, 11, 17, 40, 42, 45, 59, 62, 70, 77];
 
 /// Input for the document.
 pub(super) struct About<'a> {
@@ -17,6 +17,8 @@ pub(super) struct About<'a> {
     pub rules: &'a Rules,
     /// Search (NIP-50) is enabled.
     pub search: bool,
+    /// This client gets hints in EOSE (NIP-67).
+    pub eose_hints: bool,
     /// The management API (NIP-86) is enabled.
     pub managed: bool,
     /// What users must know about this URL. Clients show it as part of the description.
@@ -108,6 +110,7 @@ fn supported_nips(about: &About<'_>) -> Vec<u16> {
     nips.extend((about.limits.min_pow != 0).then_some(13));
     nips.extend(about.room_key.is_some().then_some(29));
     nips.extend(about.search.then_some(50));
+    nips.extend(about.eose_hints.then_some(67));
     nips.extend(about.managed.then_some([86, 98]).into_iter().flatten());
     nips.sort_unstable();
     nips

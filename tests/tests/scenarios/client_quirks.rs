@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use nostr_gateway_tests::{
-    GatewayBuilder, RawClient, events, poll_until,
+    GatewayBuilder, RawClient, events, http, poll_until,
     scripted::{Script, ScriptedRelay},
 };
 use nostr_sdk::Keys;
@@ -58,8 +58,37 @@ async fn hint(client: &mut RawClient, filter: Value) -> Value {
 }
 
 #[tokio::test]
+async fn hints_are_sent_and_announced_only_to_gateways_unless_the_setting_is_on() {
+    for (setting, user_agent, gets_hints) in [
+        (None, None, false),
+        (None, Some("Mozilla/5.0"), false),
+        (None, Some("nostr-gateway/0.1.0"), true),
+        (Some("true"), None, true),
+    ] {
+        let mut builder = GatewayBuilder::new(GATEWAY, "A");
+        if let Some(value) = setting {
+            builder = builder.set("relay", "eose_hints", value);
+        }
+        let gateway = builder.start().await;
+        let mut headers = Vec::from_iter(user_agent.map(|name| ("User-Agent", name)));
+
+        let mut client = RawClient::try_connect_with(&gateway.url(), &headers).await.unwrap();
+        client.send(&json!(["REQ", "q", {"kinds": [1]}])).await;
+        let eose = if gets_hints { json!(["EOSE", "q", ["finish"]]) } else { json!(["EOSE", "q"]) };
+        assert_eq!(client.next().await, eose, "{setting:?} {user_agent:?}");
+
+        headers.push(("Accept", "application/nostr+json"));
+        let response = http::request(&gateway.relay, "GET", "/", &headers).await;
+        let document: Value = serde_json::from_str(&response.body).unwrap();
+        let nips = document["supported_nips"].as_array().unwrap();
+        assert_eq!(nips.contains(&json!(67)), gets_hints, "{setting:?} {user_agent:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_second_account_is_asked_to_authenticate() {
-    let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
+    let gateway =
+        GatewayBuilder::new(GATEWAY, "A").set("relay", "eose_hints", "true").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let (first, second) = (Keys::generate(), Keys::generate());
     gateway.add_owner(&second).await;

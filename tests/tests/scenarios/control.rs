@@ -188,7 +188,7 @@ async fn joined_topics_persist_until_left() {
     assert!(b.interrupt().await.success());
     let (notices, close) = at_b.read_until_close().await;
     assert!(notices.is_empty(), "{notices:?}");
-    assert_eq!(close, Some((1001, "the gateway is shutting down".to_owned())));
+    assert_eq!(close, None);
     assert!(!b.control_socket().exists(), "a clean shutdown must remove the socket");
     b.command(&["status"]).await.assert_fails(1, &["no gateway is running"]);
     let b = b.restart().await;

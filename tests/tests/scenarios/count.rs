@@ -93,7 +93,8 @@ async fn a_refused_count_does_not_affect_subscriptions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn eose_tells_whether_the_answer_is_complete() {
-    let gateway = gateway().await;
+    let builder = GatewayBuilder::new(GATEWAY, "count").topics(&["town"]);
+    let gateway = builder.set("relay", "eose_hints", "true").start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     let keys = Keys::generate();
     publish_some(&mut client, &keys).await;

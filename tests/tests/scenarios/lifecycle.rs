@@ -41,13 +41,45 @@ async fn a_signal_drains_and_exits_with_success() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_connections_get_a_close_frame_at_shutdown() {
+async fn every_stored_event_gets_its_ok_before_a_shutdown_ends_the_connection() {
+    let mut gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    let keys = Keys::generate();
+    let notes = Vec::from_iter((0..3_000).map(|n| events::note(&keys, &n.to_string())));
+    let (socket, _) = tokio_tungstenite::connect_async(gateway.topic_url("town")).await.unwrap();
+    let (mut sending, mut receiving) = socket.split();
+
+    let publishing = async {
+        for note in &notes {
+            if sending.feed(json!(["EVENT", note]).to_string().into()).await.is_err() {
+                break;
+            }
+        }
+    };
+    let mut accepted = 0;
+    let reading = async {
+        while let Some(Ok(frame)) = receiving.next().await {
+            let ok: Value = serde_json::from_str(frame.to_text().unwrap()).unwrap();
+            assert_eq!(ok[2], true, "{ok}");
+            accepted += 1;
+            if accepted == 1 {
+                gateway.signal("TERM");
+            }
+        }
+    };
+    tokio::join!(publishing, reading);
+
+    assert_eq!(gateway.exit().await.code(), Some(0));
+    assert_eq!(gateway.command(&["export"]).await.stdout.lines().count(), accepted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_end_without_a_close_frame_at_shutdown() {
     let mut gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     let mut client = RawClient::connect(&gateway.url()).await;
     assert!(client.req("open", &[json!({})]).await.is_empty());
     gateway.signal("INT");
-    // RFC 6455 §7.4.1: going away.
-    assert_eq!(client.closed().await, Some(1001));
+    // After a Close frame, applesauce would not subscribe again.
+    assert_eq!(client.closed().await, None);
     assert_eq!(gateway.exit().await.code(), Some(0));
 }
 

@@ -52,7 +52,7 @@ async fn only_browsers_get_the_page_and_only_while_it_is_on() {
     assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
     assert!(policy.contains("; connect-src 'self';"), "it publishes nowhere else: {policy}");
     assert!(policy.ends_with("img-src 'self' blob:"), "{policy}");
-    assert_eq!(page.header("vary"), Some("Accept"));
+    assert_eq!(page.header("vary"), Some("Accept, User-Agent"));
     assert!(http::get(&gateway.relay, "/").await.body.starts_with("This is a Nostr relay"));
     let topic = http::request(&gateway.relay, "GET", "/topic/a%20b", &[HTML]).await;
     assert_eq!(topic.header("location"), Some("../#/topics/a%20b"));

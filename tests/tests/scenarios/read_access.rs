@@ -126,7 +126,8 @@ async fn messages_are_for_their_parties(name: &str, connect: impl AsyncFn(&Gatew
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mixed_filter_returns_only_readable_events() {
-    let gateway = GatewayBuilder::new(GATEWAY, "mixed").start().await;
+    let gateway =
+        GatewayBuilder::new(GATEWAY, "mixed").set("relay", "eose_hints", "true").start().await;
     let (alice, bob) = (Keys::generate(), Keys::generate());
     let mut client = RawClient::connect(&gateway.url()).await;
     let (note, dm) = (events::note(&alice, "for all"), message(4, &alice, &bob));

@@ -28,11 +28,11 @@ async fn every_relay_url_serves_the_information_document() {
         let document: Value = serde_json::from_str(&response.body).unwrap();
         assert!(document["name"].is_string(), "{document}");
         let nips = document["supported_nips"].as_array().unwrap();
-        for nip in [1, 9, 11, 40, 42, 45, 59, 62, 67, 70, 77] {
+        for nip in [1, 9, 11, 40, 42, 45, 59, 62, 70, 77] {
             assert!(nips.contains(&json!(nip)), "{document}");
         }
         // Disabled by default, or relevant only for clients.
-        for nip in [13, 65, 86, 98] {
+        for nip in [13, 65, 67, 86, 98] {
             assert!(!nips.contains(&json!(nip)), "claims NIP-{nip}: {document}");
         }
         let limits = &document["limitation"];

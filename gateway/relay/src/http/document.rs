@@ -6,7 +6,7 @@ use hyper::{
 };
 use nostr_gateway_pipeline::{Scope, Viewer};
 
-use super::{Answer, has_token, with_cors};
+use super::{Answer, client_headers, has_token, with_cors};
 use crate::{Relay, forwarded::Client, nip11};
 
 /// What depends on the client, or on its port.
@@ -28,7 +28,12 @@ pub(super) fn shows_room(relay: &Relay, scope: &Scope, client: &Client, viewer: 
     relay.private.room(name).is_some() && (viewer.may_read_topic(name) || may_be_guest)
 }
 
-pub(super) fn answer(relay: &Relay, scope: &Scope, variant: Variant) -> Answer {
+pub(super) fn answer(
+    relay: &Relay,
+    scope: &Scope,
+    headers: &HeaderMap,
+    variant: Variant,
+) -> Answer {
     let Variant { notice, owners_only, shows_room } = variant;
     let about = nip11::About {
         config: &relay.config,
@@ -39,6 +44,7 @@ pub(super) fn answer(relay: &Relay, scope: &Scope, variant: Variant) -> Answer {
         shares_events: relay.root.is_connected(),
         owners_only,
         search: relay.search,
+        eose_hints: relay.config.sends_eose_hints_to(&client_headers(headers)),
         managed: relay.management.is_some(),
         room_key: match scope {
             Scope::Topic(name) if shows_room => Some(relay.rooms.pubkey(name)),

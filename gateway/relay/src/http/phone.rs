@@ -56,6 +56,7 @@ pub(crate) fn answer(
             document::answer(
                 &relay,
                 &scope,
+                request.headers(),
                 Variant { notice: None, owners_only: true, shows_room: true },
             )
         } else {

@@ -51,7 +51,7 @@ impl From<ClientGone> for SessionEnd {
 }
 
 impl Session {
-    /// Answers the events in flight, then closes the connection with a reason.
+    /// Answers the events in flight, then ends the connection.
     pub(super) async fn finish(&mut self, end: SessionEnd) {
         // Published events are processed to the end, even if the client has already left.
         let ended = async {
@@ -74,7 +74,12 @@ impl Session {
                 let _ = self.out.flush().await;
                 None
             }
-            SessionEnd::Stopping => Some((CloseCode::Away, "the gateway is shutting down")),
+            // The client should come back, after our restart or its own sleep. applesauce takes any Close frame
+            // as final, whatever its code, and subscribes again only after a connection that broke.
+            SessionEnd::Stopping | SessionEnd::Idle => {
+                self.out.disconnect().await;
+                None
+            }
             SessionEnd::TopicLeft
             | SessionEnd::Disallowed
             | SessionEnd::NotOwner
@@ -101,7 +106,6 @@ impl Session {
                 let _ = self.refuse(error).await;
                 Some((CloseCode::Size, "the message is too long"))
             }
-            SessionEnd::Idle => Some((CloseCode::Away, "the connection was idle")),
             SessionEnd::Text => Some((CloseCode::Invalid, "text messages are UTF-8")),
             SessionEnd::Flooding => {
                 Some((CloseCode::Policy, "rate-limited: far too many messages"))

@@ -183,6 +183,9 @@ impl Session {
                 if self.withholds(filters) {
                     completeness = completeness.max(Completeness::Unknown);
                 }
+                if !self.takes_eose_hints() {
+                    completeness = Completeness::Unknown;
+                }
                 self.send(client_message::eose(&id, completeness)).await?;
                 // Flush before the subscription becomes live, which takes a while for very many filters.
                 self.out.flush().await?;
@@ -200,6 +203,11 @@ impl Session {
                 self.send(client_message::closed(&id, &reason)).await
             }
         }
+    }
+
+    fn takes_eose_hints(&self) -> bool {
+        let viewer = self.viewer.load();
+        viewer.headers().is_some_and(|client| self.relay.config.sends_eose_hints_to(client))
     }
 
     /// Asks the neighbors for single events that a REQ did not find. Only for clients on this machine, and never

@@ -37,7 +37,7 @@ use super::{
     sanitize::sanitize,
 };
 
-/// User agent sent to relays.
+/// User agent sent to relays. Other gateways recognize its prefix, and then send the hints of NIP-67.
 pub(super) const CLIENT_NAME: &str = concat!("nostr-gateway/", env!("CARGO_PKG_VERSION"));
 /// Size of the read buffer. Idle connections keep it, too.
 const READ: usize = 8 * 1024;

@@ -140,6 +140,7 @@ fn fill(store: &Store, events: u64) {
                 if n.is_multiple_of(4) { vec![topic()] } else { vec![] },
             ),
             is_known: true,
+            is_expired: false,
             hides: Vec::new(),
             deferred: None,
             account: None,

@@ -244,6 +244,14 @@ impl EventReader for MemoryLog {
         unreachable!("only `topic sync` compares")
     }
 
+    fn expired_versions(
+        &self,
+        _: TopicName,
+        _: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<Event>, StoreError>> {
+        async { Ok(Vec::new()) }.boxed()
+    }
+
     fn discarded_ids(
         &self,
         topic: TopicName,
@@ -645,7 +653,7 @@ async fn events_of_every_size_and_in_any_number_arrive() {
 
     let overhead = event(20_001, "").json().len();
     let longest = event(20_001, &"x".repeat(MAX_EPHEMERAL_BYTES - overhead));
-    assert_eq!(longest.json().len(), 100_000, "the size that the README promises");
+    assert_eq!(longest.json().len(), 100_000, "the size that the manual promises");
     assert_eq!(a.publish(&longest).await, Outcome::Ephemeral);
     let passed = timeout(Duration::from_secs(30), ephemerals.recv()).await.unwrap().unwrap();
     assert_eq!(passed.event.id, longest.id);

@@ -116,6 +116,13 @@ impl WayOut {
                 .then_some("authentication events and expired ones are not shared"),
         }
     }
+
+    /// Like [`Self::bars`], for an event that a member requests. An expired version passes, because it proves that
+    /// the older ones are replaced.
+    pub fn bars_transfer(self, event: &Event, now: u64) -> Option<&'static str> {
+        const BEFORE_ANY_EXPIRY: u64 = 0;
+        self.bars(event, if event.is_expired_version(now) { BEFORE_ANY_EXPIRY } else { now })
+    }
 }
 
 impl Audience {

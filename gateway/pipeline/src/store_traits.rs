@@ -53,6 +53,8 @@ pub struct Write {
     /// A stored copy was found when the event was placed. If not, a copy with another signature may have been
     /// committed since, and the store must not widen its audience.
     pub is_known: bool,
+    /// A version that had expired when it arrived. It replaces the older versions, but is not stored.
+    pub is_expired: bool,
     pub deferred: Option<DeferredSharing>,
     pub hides: Vec<Hide>,
     /// The account that pays for the event if it is new; `None` if no budget applies.
@@ -80,6 +82,7 @@ impl Write {
             event,
             placement,
             is_known: true,
+            is_expired: false,
             deferred: None,
             hides: Vec::new(),
             account: None,
@@ -100,6 +103,10 @@ pub enum WriteOutcome {
     Duplicate,
     /// A newer version of this replaceable or addressable event is stored.
     Superseded,
+    /// A newer version has expired.
+    SupersededByExpired,
+    /// See [`Write::is_expired`].
+    Expired,
     /// See [`Presence::Deleted`].
     Deleted,
     /// See [`Presence::Vanished`].
@@ -407,6 +414,14 @@ pub trait EventReader: Send + Sync + 'static {
         topic: TopicName,
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<Vec<(u64, EventId)>, StoreError>>;
+
+    /// The versions with these ids that have expired in the topic, and are kept for its members: they prove that the
+    /// older versions are replaced.
+    fn expired_versions(
+        &self,
+        topic: TopicName,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<Event>, StoreError>>;
 
     /// Retention removes events in [`TopicPart::Rest`] of the topic that are older than this Unix time.
     fn kept_since(&self, topic: &TopicName) -> u64;

@@ -29,6 +29,7 @@ use super::{
     Target,
     answer::Answer,
     budget::Account,
+    hiding::Effects,
     in_flight::IngestPermits,
     placement::{self, Placed, PluginChoice, WayIn},
     recent_ephemeral::RecentEphemeral,
@@ -184,6 +185,10 @@ impl PendingDecision {
         self.event.class() == kinds::Class::Ephemeral
     }
 
+    fn is_expired_version(&self) -> bool {
+        self.event.is_expired_version(self.way.received_at)
+    }
+
     fn answer(self, result: Answer) {
         self.reply.send(result.remarking(self.placed.remark));
     }
@@ -216,6 +221,10 @@ fn evaluate(
         reply,
         permits,
     };
+    // It only removes its author's older versions. Plugins would take it for a current event, such as a mute list.
+    if deciding.is_expired_version() {
+        return acceptance::accept(deciding, Effects::default(), shared);
+    }
     if deciding.way.target.is_resubmitted() {
         policy.collect_effects(&deciding.event, &deciding.context(Direction::In));
         return conclude(deciding, Decision::Accept, shared, policy);

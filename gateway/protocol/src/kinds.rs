@@ -229,8 +229,11 @@ fn barred_by_kind(event: &Event) -> Option<&'static str> {
     }
 }
 
+/// Why an expired event is refused.
+pub const EXPIRED: &str = "the event has expired (NIP-40)";
+
 fn expiry(event: &Event, now: u64) -> Option<&'static str> {
-    event.is_expired(now).then_some("the event has expired (NIP-40)")
+    event.is_expired(now).then_some(EXPIRED)
 }
 
 #[cfg(test)]

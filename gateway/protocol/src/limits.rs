@@ -40,6 +40,15 @@ impl Limits {
 
     /// Why the event is refused, or `None`. `now` is in Unix seconds.
     pub fn refusal(&self, event: &Event, now: u64) -> Option<Reason> {
+        let refusal = self.refusal_apart_from_expiry(event, now);
+        if refusal.is_none() && event.is_expired(now) {
+            return Some(Reason::invalid(kinds::EXPIRED));
+        }
+        refusal
+    }
+
+    /// Like [`Self::refusal`], for an event that may have expired.
+    pub fn refusal_apart_from_expiry(&self, event: &Event, now: u64) -> Option<Reason> {
         if event.json().len() > self.max_event_bytes {
             let max = self.max_event_bytes;
             return Some(Reason::invalid(format!(
@@ -63,9 +72,6 @@ impl Limits {
             return Some(Reason::invalid(format!(
                 "created_at is more than {max} seconds in the past (limits.max_past_s)"
             )));
-        }
-        if event.is_expired(now) {
-            return Some(Reason::invalid("the event has expired (NIP-40)"));
         }
         if kinds::is_authentication(event.kind) {
             return Some(Reason::invalid("authentication events are not published (NIP-42)"));

@@ -22,7 +22,7 @@ const CONSEQUENCES: [(&[&str], &str); 8] = [
     (&["owners"], "owners may be missing: check `owner list`"),
     (&["moderation"], "bans and allowed keys may be missing: check `banned`"),
     (
-        &["deleted_ids", "deleted_addresses", "vanished", "gone"],
+        &["deleted_ids", "deleted_addresses", "vanished", "expired_versions", "gone"],
         "some deletions may be forgotten, so that peers and relays can send these events again",
     ),
     (

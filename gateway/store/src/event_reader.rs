@@ -192,6 +192,14 @@ impl EventReader for Store {
         self.find_discarded(topic, ids)
     }
 
+    fn expired_versions(
+        &self,
+        topic: TopicName,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<Event>, StoreError>> {
+        self.find_expired_versions(topic, ids)
+    }
+
     fn kept_since(&self, topic: &TopicName) -> u64 {
         self.retention_filter.open_since(topic, unix_now())
     }

@@ -51,6 +51,7 @@ mod discarded;
 mod event_reader;
 mod event_rows;
 mod event_writer;
+mod expired_versions;
 mod files;
 mod hidden;
 mod maintenance;

@@ -47,6 +47,7 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("deliveries", Merged(Step::Rows)),
     ("downtimes", FromBackup),
     ("events", Merged(Step::Events)),
+    ("expired_versions", FromBackup),
     ("file_notes", Merged(Step::Files)),
     ("file_topics", Merged(Step::Files)),
     ("file_uploads", Merged(Step::Files)),

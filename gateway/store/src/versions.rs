@@ -4,13 +4,15 @@
 use std::cmp::Reverse;
 
 use nostr_gateway_pipeline::{Audience, LocalReason, Placement};
-use nostr_gateway_protocol::{Event, PublicKey};
+use nostr_gateway_protocol::{Event, PublicKey, TopicName};
 use rusqlite::{Connection, params};
 
 use crate::audience;
 
 /// The scope of a public version, which includes all others.
 pub(crate) const EVERYWHERE: &str = "";
+const LOCAL: &str = "local";
+const PRIVATE_PREFIX: &str = "topic/";
 
 /// A stored version, compared with some event of its address.
 pub(crate) struct Version {
@@ -36,11 +38,24 @@ struct RankedRow {
 pub(crate) fn scopes(placement: &Placement) -> Vec<String> {
     match placement.audience {
         Audience::Public => vec![EVERYWHERE.to_owned()],
-        Audience::Private => placement.topics.iter().map(|name| format!("topic/{name}")).collect(),
+        Audience::Private => placement.topics.iter().map(scope_of_private).collect(),
         Audience::Local(LocalReason::Waiting) => Vec::new(),
-        Audience::Local(_) => vec!["local".to_owned()],
+        Audience::Local(_) => vec![LOCAL.to_owned()],
         Audience::Isolated | Audience::Parties => vec!["isolated".to_owned()],
     }
+}
+
+pub(crate) fn scope_of_private(topic: &TopicName) -> String {
+    format!("{PRIVATE_PREFIX}{topic}")
+}
+
+/// A placement with this scope, if that is local or a private topic.
+pub(crate) fn placement_in(scope: &str) -> Option<Placement> {
+    if scope == LOCAL {
+        return Some(Placement::new(Audience::Local(LocalReason::Fetched), Vec::new()));
+    }
+    let topic = TopicName::new(scope.strip_prefix(PRIVATE_PREFIX)?).ok()?;
+    Some(Placement::private(vec![topic]))
 }
 
 /// Whether these scopes include the whole audience of a version.
@@ -136,8 +151,6 @@ pub(crate) fn newer_than(connection: &Connection, row: i64) -> rusqlite::Result<
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_protocol::TopicName;
-
     use super::*;
 
     fn private(topics: &[&str]) -> Placement {

@@ -32,6 +32,7 @@ mod deletion;
 mod discovery;
 mod doctor;
 mod end_to_end;
+mod expired_versions;
 mod files;
 mod files_kept;
 mod files_links;

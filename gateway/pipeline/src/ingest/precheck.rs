@@ -1,7 +1,7 @@
 //! The checks that run on the submitter's task, before an event takes permits: limits, bans, protected events,
 //! requests to vanish, and what may enter a public topic.
 
-use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds};
+use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{Candidate, Ingest};
@@ -24,9 +24,14 @@ impl Ingest {
     /// With the answer if the event is refused.
     pub(super) fn precheck(&self, candidate: &Candidate, now: u64) -> Result<Prechecked, Answer> {
         let Candidate { event, origin, target } = candidate;
-        let mut refusal = self.limits.refusal(event, now);
+        // An expired version from a peer or relay still replaces the older ones. The refusal of a client's or an
+        // import's event must have no effect.
+        let may_be_expired = !origin.is_explicit() && event.is_expired_version(now);
+        let check =
+            if may_be_expired { Limits::refusal_apart_from_expiry } else { Limits::refusal };
+        let mut refusal = check(&self.limits, event, now);
         if refusal.is_some() && self.budgets.owners().contains(&event.pubkey) {
-            refusal = self.limits.for_owners().refusal(event, now);
+            refusal = check(&self.limits.for_owners(), event, now);
         }
         if let Some(reason) = refusal {
             let cause = if event.is_expired(now) { Cause::Retention } else { Cause::Limit };
@@ -76,7 +81,7 @@ impl Ingest {
                 && topics.iter().any(|topic| !self.routing.private.contains(topic));
         if (is_for_public || matches!(target, Target::Found(_)))
             && !kinds::deletes_confidential(event)
-            && let Some(why) = WayOut::PublicTopic.bars(event, now)
+            && let Some(why) = WayOut::PublicTopic.bars_transfer(event, now)
         {
             return Err(Answer::refuse_unverified(Cause::Routing, Reason::restricted(why)));
         }

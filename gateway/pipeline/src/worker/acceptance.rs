@@ -138,6 +138,7 @@ fn disclosure(deciding: &PendingDecision) -> Disclosure {
 /// Queues the event for the next commit. The store's thread sends the answer.
 fn store(deciding: PendingDecision, Effects { hides, on_stored, .. }: Effects, shared: &Shared) {
     let disclosure = disclosure(&deciding);
+    let is_expired = deciding.is_expired_version();
     let PendingDecision { event, account, vanish, forward, reply, permits, .. } = deciding;
     let Placed { placement, deferred, remark, .. } = deciding.placed;
     let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
@@ -164,6 +165,7 @@ fn store(deciding: PendingDecision, Effects { hides, on_stored, .. }: Effects, s
         event,
         placement,
         is_known,
+        is_expired,
         deferred,
         hides,
         account,

@@ -1,7 +1,7 @@
 //! Maps results of the store to responses for an event's sender. A response must not reveal an event that the sender
 //! may not read.
 
-use nostr_gateway_protocol::{Prefix, Reason};
+use nostr_gateway_protocol::{Prefix, Reason, kinds};
 
 use crate::{Outcome, StoreError, WriteOutcome, answer::Answer, refusals::Cause};
 
@@ -36,6 +36,11 @@ pub(super) fn written(outcome: WriteOutcome, disclosure: Disclosure) -> Answer {
         WriteOutcome::Superseded if is_client => refuse(Cause::Replaced, superseded),
         // This refusal is not recorded, because peers, relays and imports deliver old versions all the time.
         WriteOutcome::Superseded => Answer { grounds: None, ..refuse(Cause::Replaced, superseded) },
+        WriteOutcome::SupersededByExpired if is_client => refuse(Cause::Replaced, newer_expired()),
+        WriteOutcome::SupersededByExpired => {
+            Answer { grounds: None, ..refuse(Cause::Replaced, newer_expired()) }
+        }
+        WriteOutcome::Expired => refuse(Cause::Retention, Reason::invalid(kinds::EXPIRED)),
         WriteOutcome::Deleted if conceal_presence => {
             Answer::refuse_silently(Cause::Deleted, deleted())
         }
@@ -58,6 +63,10 @@ pub(super) fn write_failure(error: StoreError) -> Answer {
 pub(super) fn read_failure(error: StoreError) -> Answer {
     tracing::error!(%error, "the store failed");
     Answer::refuse_unverified(Cause::Store, Reason::error(NOT_STORED))
+}
+
+fn newer_expired() -> Reason {
+    Reason::new(Prefix::Replaced, "a newer version of this event has expired (NIP-40)")
 }
 
 pub(super) fn removed() -> Reason {

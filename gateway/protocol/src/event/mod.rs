@@ -198,6 +198,11 @@ impl Event {
         self.expires_at <= now
     }
 
+    /// Whether it is a replaceable or addressable event that has expired. It still replaces its older versions.
+    pub fn is_expired_version(&self, now: u64) -> bool {
+        self.identifier().is_some() && self.is_expired(now)
+    }
+
     fn from_fields(fields: Fields) -> Self {
         let json = Canonical::of(&fields);
         let Fields { id, pubkey, created_at, kind, tags, content, sig } = fields;

@@ -15,6 +15,7 @@ use rusqlite::{Connection, OptionalExtension, Params, params};
 use super::{NO_TOPIC, is_retried, number, reason_of};
 use crate::{
     Store,
+    expired_versions::HAS_NO_PROOF,
     memory::topic_versions::ChangeTracker,
     write::queue::{WriteCommand, WriteQueue},
 };
@@ -136,7 +137,7 @@ pub(crate) fn release(
 ) -> Result<u64, StoreError> {
     let mut next = connection.prepare(&format!(
         "SELECT {COLUMNS} FROM gone WHERE (topic, part, created_at, id) > (?1, ?2, ?3, ?4) \
-         AND {condition} ORDER BY topic, part, created_at, id"
+         AND {condition} AND {HAS_NO_PROOF} ORDER BY topic, part, created_at, id"
     ))?;
     let mut released = 0;
     let mut after = (0, 0, 0, [0; 32]);

@@ -56,7 +56,7 @@ pub(super) use vacuum::shrink_at_start;
 
 use super::{
     config::{RetentionConfig, StorageConfig},
-    discarded,
+    discarded, expired_versions,
     memory::MemoryIndex,
     open,
     tag_index::TagTail,
@@ -299,6 +299,9 @@ impl Maintenance {
             let max = discarded::MAX_PER_TOPIC;
             let gone = discarded::trim(&self.database, &self.writes, max)?;
             set(&self.metrics.events_gone, gone);
+            expired_versions::release_unexpired(&self.database, &self.writes)?;
+            expired_versions::drop_old_proofs(&self.database, &self.writes, unix_now())?;
+            expired_versions::trim(&self.database, &self.writes, expired_versions::MAX_BYTES)?;
             self.measured = Some(Instant::now());
         }
         Ok(())

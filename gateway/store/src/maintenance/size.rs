@@ -30,7 +30,7 @@ use super::{
 use crate::{
     accounts,
     config::{EXEMPT, RetentionConfig},
-    discarded,
+    discarded, expired_versions,
     memory::topic_versions::ChangeTracker,
     open, search,
     totals::Total,
@@ -247,6 +247,10 @@ impl Maintenance {
         let discarded = self.trim_discarded(max_bytes / 20)?;
         if discarded > 0 {
             return Ok(discarded);
+        }
+        let expired = expired_versions::trim(&self.database, &self.writes, max_bytes / 100)?;
+        if expired > 0 {
+            return Ok(expired);
         }
         for class in [Class::Stranger, Class::Known, Class::Streamed] {
             let events = remove_hidden(limit, class)?;

@@ -12,13 +12,14 @@ use super::{
 use crate::{
     audience, deletion_targets,
     event_rows::RowPosition,
-    hidden,
+    expired_versions, hidden,
     memory::event_cache::{EventCache, EventRow},
     tag_index::{TagIndex, TagLookup},
     topic_members, versions,
 };
 
 const JSON_COLUMN: usize = 6;
+const BEFORE_ANY_EXPIRY: u64 = 0;
 
 pub(super) const WITHOUT_TEXT: &str =
     "SELECT author, kind, created_at, expires_at, audience, id FROM events WHERE row = ?1";
@@ -213,7 +214,8 @@ impl<'q> RowFilter<'q> {
         Ok((may_read && !self.reads_newer(kind, place.row)?).then_some(found))
     }
 
-    /// Whether the viewer may see a newer version in this scope. That one need not match the filter.
+    /// Whether the viewer may see a newer version in this scope. That one need not match the filter, and may
+    /// have expired.
     fn reads_newer(&mut self, kind: u16, row: i64) -> Result<bool, StoreError> {
         if !matches!(kinds::class(kind), kinds::Class::Replaceable | kinds::Class::Addressable) {
             return Ok(false);
@@ -221,17 +223,16 @@ impl<'q> RowFilter<'q> {
         if self.ask_newer.is_none() {
             self.ask_newer = Some(versions::any_older(self.connection)?);
         }
-        if self.ask_newer == Some(false) {
+        if self.ask_newer == Some(false) || !versions::is_older(self.connection, row)? {
             return Ok(false);
         }
         for row in versions::newer_than(self.connection, row)? {
-            let (filter, topic, now) =
-                (Filter::default(), self.conditions.topic, self.now.cast_unsigned());
+            let filter = Filter::default();
             let any = Conditions {
                 filter: &filter,
                 authors: None,
                 tags: Vec::new(),
-                topic,
+                topic: self.conditions.topic,
                 since: 0,
                 until: i64::MAX,
             };
@@ -241,10 +242,27 @@ impl<'q> RowFilter<'q> {
                 self.tags,
                 &any,
                 self.viewer,
-                now,
+                BEFORE_ANY_EXPIRY,
                 false,
             )?;
             if check.take(RowPosition { created_at: 0, row })?.is_some() {
+                return Ok(true);
+            }
+        }
+        self.could_read_expired_newer(row)
+    }
+
+    /// Like [`Self::reads_newer`], for the newer versions that their expiry has removed.
+    fn could_read_expired_newer(&self, row: i64) -> Result<bool, StoreError> {
+        let Some(event) = event_of(self.connection, row)? else { return Ok(false) };
+        let scopes = expired_versions::newer_scopes(self.connection, &event)?;
+        for newer in scopes.iter().filter_map(|scope| versions::placement_in(scope)) {
+            let is_in_query = match (self.conditions.topic, newer.topics.first()) {
+                (None, _) => true,
+                (Some(asked), Some(topic)) => topic_number(self.connection, topic)? == Some(asked),
+                (Some(_), None) => false,
+            };
+            if is_in_query && self.viewer.may_read_placed(&event, &newer) {
                 return Ok(true);
             }
         }

@@ -13,7 +13,7 @@ use nostr_gateway_pipeline::{Presence, Seq, StoreError};
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::params;
 
-use crate::{Store, discarded, memory::bloom::prefix, query};
+use crate::{Store, discarded, expired_versions, memory::bloom::prefix, query};
 
 /// Ids looked up before the lock is released for the writer.
 const LOOKUP_BATCH: usize = 1_000;
@@ -125,6 +125,23 @@ impl Store {
         self.query(move |connection| match query::topic_number(connection, &topic)? {
             Some(topic) => Ok(discarded::find(connection, topic, is_private, &ids)?),
             None => Ok(Vec::new()),
+        })
+    }
+
+    /// See [`nostr_gateway_pipeline::EventReader::expired_versions`].
+    pub(crate) fn find_expired_versions(
+        &self,
+        topic: TopicName,
+        ids: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<Event>, StoreError>> {
+        let is_private = self.is_private(&topic);
+        self.query(move |connection| {
+            let Some(number) = query::topic_number(connection, &topic)? else {
+                return Ok(Vec::new());
+            };
+            let of_topic = discarded::find(connection, number, is_private, &ids)?;
+            let ids = of_topic.into_iter().map(|(_, id)| id);
+            Ok(expired_versions::proofs(connection, &topic, is_private, ids)?)
         })
     }
 

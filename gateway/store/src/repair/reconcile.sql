@@ -38,6 +38,9 @@ INSERT OR IGNORE INTO older_versions SELECT row FROM repair_versions;
 DELETE FROM older_versions WHERE event NOT IN (SELECT row FROM events WHERE identifier IS NOT NULL);
 DROP TABLE repair_versions;
 
+-- These events were not verified, and peers count a wrong one as a violation.
+UPDATE expired_versions SET json = NULL WHERE EXISTS (SELECT 1 FROM repair_damaged WHERE name = 'expired_versions');
+
 -- Rows must not refer to a lost topic, because the next new one would get its number.
 UPDATE events SET topic = NULL WHERE topic NOT IN (SELECT topic FROM topics) AND topic IS NOT NULL;
 DELETE FROM joins WHERE topic <> 0 AND topic NOT IN (SELECT topic FROM topics)

@@ -100,6 +100,7 @@ impl World {
                 Placement::new(Audience::Public, topics)
             },
             is_known: true,
+            is_expired: false,
             hides: Vec::new(),
             deferred: None,
             account: None,

@@ -28,6 +28,7 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
             placement: Placement::new(Audience::Public, Vec::new()),
             in_flight: 2 * events.len(),
             is_known: true,
+            is_expired: false,
             hides: Vec::new(),
             deferred: None,
             account: None,

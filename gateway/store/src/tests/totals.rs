@@ -83,6 +83,7 @@ async fn authors_without_events_are_deleted() {
                 placement: Placement::new(Audience::Public, Vec::new()),
                 in_flight: 1_000,
                 is_known: true,
+                is_expired: false,
                 hides: Vec::new(),
                 deferred: None,
                 account: None,

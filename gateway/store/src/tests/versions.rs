@@ -42,6 +42,30 @@ async fn a_private_version_and_its_deletion_leave_the_public_one() {
 }
 
 #[tokio::test]
+async fn members_do_not_get_the_public_version_back_when_the_private_one_expires() {
+    for is_public_first in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open_with_private(&dir, family()).await;
+        if is_public_first {
+            write(&store, &profile(10), &["town"]).await;
+        }
+        let expired = Author::new(1).verified(20, 0, &[&["expiration", "30"]], "");
+        let WriteOutcome::New(row) = write_as(&store, &expired, &["family"], true).await else {
+            panic!()
+        };
+        assert!(profiles(&store, true).await.is_empty());
+
+        let writes = store.writes.clone();
+        let evict = move |done| crate::write::queue::WriteCommand::Evict(vec![row as i64], done);
+        tasks::blocking(move || writes.send_and_wait(evict)).await.unwrap().unwrap();
+        write(&store, &profile(10), &["town"]).await;
+        assert!(profiles(&store, true).await.is_empty());
+        assert_eq!(profiles(&store, false).await, [10]);
+        store.close().await;
+    }
+}
+
+#[tokio::test]
 async fn a_version_that_was_replaced_in_private_is_fetched_again_once_it_is_public() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_with_private(&dir, family()).await;

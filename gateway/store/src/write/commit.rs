@@ -22,7 +22,9 @@ use super::{
     wal_batch::WalBatcher,
 };
 use crate::{
-    accounts, audience, deletion_targets, discarded, event_rows, files, hidden,
+    accounts, audience, deletion_targets, discarded, event_rows,
+    expired_versions::{self, ExpiredVersion},
+    files, hidden,
     memory::{
         self, MemoryIndex, bloom::prefix, recent_log::RecentLog, topic_versions::ChangeTracker,
     },
@@ -191,6 +193,10 @@ impl Writer<'_> {
         if self.memory.ids.may_contain(prefix(&event.id.0))
             && let Some(row) = event_rows::row_of(connection, &event.id)?
         {
+            // The stored copy is about to be removed. It must enter no further topic, because no plugin was asked.
+            if write.is_expired {
+                return Ok(WriteOutcome::Expired);
+            }
             let outcome = self.join_topics(connection, row, write, entries)?;
             // With a wider audience, it may cover more versions.
             let stored = versions::of(connection, event)?;
@@ -243,11 +249,29 @@ impl Writer<'_> {
             self.record_discarded(connection, write, DiscardReason::Replaced)?;
             return Ok(WriteOutcome::Superseded);
         }
+        let expired_in = expired_versions::newer_scopes(connection, event)?;
+        if versions::covers(&expired_in, placement) {
+            self.record_discarded(connection, write, DiscardReason::Replaced)?;
+            return Ok(WriteOutcome::SupersededByExpired);
+        }
+
         let replaces_kept = self.replace_older(connection, event, placement, &stored)?;
         // Otherwise a flood could evict the only version of what was kept.
         let account = write.account.clone().filter(|_| !replaces_kept);
+        if write.is_expired {
+            let is_proof = stored.iter().any(|version| version.is_older);
+            let expired = ExpiredVersion { event, placement, account: account.as_ref(), is_proof };
+            expired.save(connection)?;
+            self.record_discarded(connection, write, DiscardReason::Evicted)?;
+            // As after an expiry here, plugins and classes must forget a list that nothing has replaced.
+            if is_proof {
+                self.changed.authors_of_removed.borrow_mut().push(event.pubkey);
+            }
+            return Ok(WriteOutcome::Expired);
+        }
+
         let row = self.next_position();
-        if stored.iter().any(|version| version.is_newer) {
+        if stored.iter().any(|version| version.is_newer) || !expired_in.is_empty() {
             versions::mark_older(connection, row)?;
             discarded::forget_replaced(connection, &self.changed, event)?;
         }

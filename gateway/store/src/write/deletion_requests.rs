@@ -13,7 +13,7 @@ use super::{
     tombstones::{self, Deleted},
 };
 use crate::{
-    Store, accounts, audience, deletion_targets, event_rows,
+    Store, accounts, audience, deletion_targets, event_rows, expired_versions,
     memory::topic_versions::ChangeTracker,
     owners::list_versions,
     tag_index::{TagIndex, TagTail},
@@ -32,6 +32,7 @@ pub(crate) fn delete(
     let by = &request.pubkey;
     for deleted in tombstones::named(request) {
         list_versions::delete(connection, request, &deleted)?;
+        expired_versions::delete(connection, request, &deleted)?;
         let mut request_row = evicted_with;
         match deleted {
             Deleted::Id(id) => {
@@ -149,6 +150,7 @@ pub(crate) fn vanish(
     let has_kept = connection.prepare_cached(has_kept)?.exists([author])?;
     tombstones::vanish(connection, key, until, evicted_with.filter(|_| !has_kept))?;
     list_versions::vanish(connection, request)?;
+    expired_versions::vanish(connection, request)?;
     connection
         .prepare_cached(
             "DELETE FROM review_queue WHERE pubkey = ?1 AND json ->> 'created_at' <= ?2",
@@ -176,6 +178,7 @@ pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Resul
         event: event.clone(),
         placement: limit,
         is_known: false,
+        is_expired: false,
         deferred: None,
         hides: write.hides.clone(),
         account: account.clone(),

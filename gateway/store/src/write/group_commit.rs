@@ -221,6 +221,7 @@ mod tests {
             event: nostr_gateway_protocol::test_events::Author::new(1).verified(1, 1, &[], ""),
             placement: Placement::new(Audience::Public, Vec::new()),
             is_known: true,
+            is_expired: false,
             hides: Vec::new(),
             deferred: None,
             account: None,

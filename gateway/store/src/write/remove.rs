@@ -2,13 +2,14 @@
 
 use nostr_gateway_pipeline::{DiscardReason, Removal, budget::Pool};
 use nostr_gateway_protocol::{EventId, PublicKey, kinds};
+use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::tombstones;
 use crate::{
     accounts, discarded, event_rows,
     event_rows::{RowPosition, parse, read_event},
-    files, hidden,
+    expired_versions, files, hidden,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
     removed_private, review_queue,
@@ -51,6 +52,9 @@ pub(crate) fn remove_row(
         if is_stranger { DiscardReason::EvictedStranger } else { why },
     )?;
     removed_private::add(connection, row, &event, why)?;
+    if why == DiscardReason::Evicted && event.is_expired_version(unix_now()) {
+        expired_versions::save_row(connection, row, &event)?;
+    }
     if event.kind == kinds::GIFT_WRAP {
         unfetched::remove(connection, &event.id)?;
     }

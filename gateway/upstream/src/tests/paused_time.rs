@@ -106,6 +106,7 @@ impl<T: EventReader> EventReader for Instantaneous<T> {
         stored_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         topic_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         topic_log(topic: TopicName, max: usize) -> Vec<nostr_gateway_protocol::private::mailbox::LoggedEvent>;
+        expired_versions(topic: TopicName, ids: Vec<EventId>) -> Vec<Event>;
         discarded_ids(topic: TopicName, ids: Vec<EventId>) -> Vec<(u64, EventId)>;
     }
 

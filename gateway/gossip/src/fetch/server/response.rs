@@ -1,13 +1,18 @@
 //! Answers a request for events: sends those that are stored, and waits briefly for the others.
 
-use std::{collections::HashSet, io, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::HashSet,
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use iroh::{
     EndpointId,
     endpoint::{RecvStream, SendStream},
 };
-use nostr_gateway_pipeline::Seq;
-use nostr_gateway_protocol::{EventId, TopicName};
+use nostr_gateway_pipeline::{Seq, StoreError};
+use nostr_gateway_protocol::{Event, EventId, TopicName};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     io::AsyncReadExt,
@@ -118,7 +123,7 @@ impl Shared {
             if answer.room == 0 {
                 break;
             }
-            let found = match self.reader.fetch(topic.clone(), ids.to_vec()).await {
+            let found = match self.read(topic, ids).await {
                 Ok(found) => found,
                 Err(error) => {
                     tracing::warn!(%error, "cannot read events for a peer");
@@ -131,7 +136,7 @@ impl Shared {
             for event in found {
                 let json = event.json();
                 if json.len() > answer.longest
-                    || self.private.way_out(topic).bars(&event, now).is_some()
+                    || self.private.way_out(topic).bars_transfer(&event, now).is_some()
                 {
                     answer.too_long.push((event.created_at, event.id));
                 } else {
@@ -140,6 +145,22 @@ impl Shared {
             }
         }
         answer.flush().await
+    }
+
+    /// Reads the topic's events with these ids, including its expired versions.
+    async fn read(
+        &self,
+        topic: &TopicName,
+        ids: &[EventId],
+    ) -> Result<Vec<Arc<Event>>, StoreError> {
+        let mut found = self.reader.fetch(topic.clone(), ids.to_vec()).await?;
+        if found.len() < ids.len() {
+            let mut expired = self.reader.expired_versions(topic.clone(), ids.to_vec()).await?;
+            // A ban removes only stored events.
+            expired.retain(|event| !self.sync_context.start.ingest.is_banned(event));
+            found.extend(expired.into_iter().map(Arc::new));
+        }
+        Ok(found)
     }
 
     /// Waits a short time for the missing events, and sends those that arrive. `seen` is the sequence number

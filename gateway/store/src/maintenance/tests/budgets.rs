@@ -1,5 +1,6 @@
 //! Tests of classes, accounts and eviction. The store checks no signatures, so the events have none.
 
+mod expiry;
 mod removal_order;
 mod tombstones;
 

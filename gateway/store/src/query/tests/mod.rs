@@ -58,7 +58,6 @@ impl World {
                     (newer.pubkey, newer.kind, newer.identifier())
                         == (event.pubkey, event.kind, event.identifier())
                         && in_scope(held)
-                        && !newer.is_expired(1_000_000_000)
                 })
         };
         let phrases = filter.words().map(phrases);

@@ -31,6 +31,7 @@ pub mod config;
 mod log_queue;
 pub mod owners;
 pub mod page;
+pub mod private_dht;
 pub mod problems;
 #[cfg(test)]
 mod reference;

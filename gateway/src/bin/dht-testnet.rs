@@ -3,15 +3,11 @@
 //!
 //! Prints `bootstrap IP:PORT,IP:PORT…` and `ready`, and runs until SIGINT or SIGTERM.
 
-use std::{
-    io,
-    net::{Ipv4Addr, UdpSocket},
-    process::ExitCode,
-};
+use std::{net::Ipv4Addr, process::ExitCode};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clap::Parser;
-use mainline::Dht;
+use nostr_gateway::private_dht::PrivateDht;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// For programs without configurable bootstrap nodes. They have four public host names built in, one of
@@ -20,9 +16,6 @@ const WELL_KNOWN_PORTS: [u16; 2] = [6881, 25401];
 
 /// The first port of the other nodes, which use consecutive ones.
 const FIRST_PORT: u16 = 30_002;
-
-/// Attempts to find free ports, in case another program takes one in between.
-const ATTEMPTS: usize = 5;
 
 #[derive(Parser)]
 #[command(version, about = "Runs a private Mainline DHT")]
@@ -55,9 +48,8 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
 
-    let nodes = start(arguments)?;
-    let addresses: Vec<_> = nodes.iter().map(|(address, _)| address.as_str()).collect();
-    println!("bootstrap {}", addresses.join(","));
+    let dht = start(arguments)?;
+    println!("bootstrap {}", dht.addresses.join(","));
     println!("ready");
 
     runtime.block_on(async {
@@ -69,51 +61,16 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn start(arguments: &Arguments) -> anyhow::Result<Vec<(String, Dht)>> {
-    if !arguments.any_port {
-        let ports = fixed_ports(arguments.nodes);
-        return build(arguments.bind, &ports)
-            .with_context(|| format!("cannot listen on {}", arguments.bind));
-    }
-    let mut failure = None;
-    for _ in 0..ATTEMPTS {
-        let ports = free_ports(arguments.bind, arguments.nodes)
-            .with_context(|| format!("cannot listen on {}", arguments.bind))?;
-        match build(arguments.bind, &ports) {
-            Ok(nodes) => return Ok(nodes),
-            Err(error) => failure = Some(error),
-        }
-    }
-    ensure!(failure.is_none(), "found no free ports: {failure:?}");
-    Ok(Vec::new())
-}
-
-/// Starts the nodes, each with all others as bootstrap nodes. Without these, a node would treat every
-/// short-lived client as a peer, and later queries would wait for those that have left.
-fn build(bind: Ipv4Addr, ports: &[u16]) -> io::Result<Vec<(String, Dht)>> {
-    let addresses: Vec<String> = ports.iter().map(|port| format!("{bind}:{port}")).collect();
-    let mut nodes = Vec::with_capacity(ports.len());
-    for (port, address) in ports.iter().zip(&addresses) {
-        let others: Vec<&String> = addresses.iter().filter(|other| *other != address).collect();
-        let node = Dht::builder()
-            .server_mode()
-            .bootstrap(&others)
-            .bind_address(bind)
-            .public_ip(bind)
-            .port(*port)
-            .build()?;
-        nodes.push((address.clone(), node));
-    }
-    Ok(nodes)
+fn start(arguments: &Arguments) -> anyhow::Result<PrivateDht> {
+    let Arguments { bind, nodes, any_port } = *arguments;
+    let started = if any_port {
+        PrivateDht::on_free_ports(bind, nodes)
+    } else {
+        PrivateDht::on_ports(bind, &fixed_ports(nodes))
+    };
+    started.with_context(|| format!("cannot listen on {bind}"))
 }
 
 fn fixed_ports(count: u16) -> Vec<u16> {
     WELL_KNOWN_PORTS.into_iter().chain(FIRST_PORT..).take(usize::from(count)).collect()
-}
-
-/// Finds free ports. All stay bound until the last one is known, so that they differ.
-fn free_ports(bind: Ipv4Addr, count: u16) -> io::Result<Vec<u16>> {
-    let sockets =
-        (0..count).map(|_| UdpSocket::bind((bind, 0))).collect::<io::Result<Vec<UdpSocket>>>()?;
-    sockets.iter().map(|socket| Ok(socket.local_addr()?.port())).collect()
 }

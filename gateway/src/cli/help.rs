@@ -11,7 +11,7 @@ const FIRST_STEPS: &str =
 
 /// The headings and their commands. Within a group, they have the order of their definition.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Gateway", &["run", "status", "problem", "open", "doctor", "config", "autostart"]),
+    ("Gateway", &["run", "demo", "status", "problem", "open", "doctor", "config", "autostart"]),
     ("Network", &["peers", "topic", "upstream", "sync"]),
     ("Your events", &["timeline", "where", "waiting", "share", "owner", "inbox", "lists", "phone"]),
     ("Moderation", &["plugin", "review", "refused", "hide", "unhide", "hidden"]),

@@ -22,6 +22,7 @@ mod bring;
 mod config_editor;
 mod config_set;
 mod control_client;
+mod demo;
 mod doctor;
 mod event_file;
 mod events;
@@ -108,6 +109,12 @@ pub struct GlobalArgs {
 enum Command {
     /// Run the gateway
     Run(RunArgs),
+    /// Show what gateways do, without the internet, an account or a client
+    ///
+    /// Starts gateways, a relay and a DHT on loopback, in a temporary folder. Prints what they do, and the
+    /// commands for it. Uses none of your data, settings or keys. In a terminal, it then keeps running until
+    /// Ctrl-C. Exit code: 1 if a step failed, 130 if a step was interrupted.
+    Demo,
     /// Start the gateway whenever you log in
     ///
     /// Writes or removes a systemd user unit, a launchd agent, or a script in the Startup folder of Windows.
@@ -427,6 +434,7 @@ pub fn main() -> ExitCode {
 fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
     match command {
         Command::Run(args) => run::run(global.sources(args.overrides), args.after_restore),
+        Command::Demo => demo::run(global),
         Command::Autostart(command) => autostart::run(command, global),
         Command::Status(args) => status::run(&args, global),
         Command::Problem(command) => problem::run(command, global),

@@ -10,11 +10,11 @@ mod path;
 #[cfg(windows)]
 mod windows;
 
+use std::path::Path;
 #[cfg(unix)]
 use std::{
     fs::{self, Metadata},
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
-    path::Path,
 };
 
 #[cfg(unix)]
@@ -251,9 +251,12 @@ pub fn advice_on_owner(dir: &Path) -> Option<String> {
 }
 
 /// Quotes a path for a shell.
-#[cfg(unix)]
-fn quoted(path: &Path) -> String {
+pub fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
+    if cfg!(windows) {
+        return format!("\"{text}\"");
+    }
+
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+:,@%".contains(c);
     if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

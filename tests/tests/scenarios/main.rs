@@ -29,6 +29,7 @@ mod conversations;
 mod costs;
 mod count;
 mod deletion;
+mod demo;
 mod discovery;
 mod doctor;
 mod end_to_end;

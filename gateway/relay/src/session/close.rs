@@ -74,6 +74,10 @@ impl Session {
                 let _ = self.out.flush().await;
                 None
             }
+            // The page's session also stops when it is signed out. The page reconnects after any end.
+            SessionEnd::Stopping if self.app.is_own_page => {
+                Some((CloseCode::Away, "signed out, or the gateway is shutting down"))
+            }
             // The client should come back, after our restart or its own sleep. applesauce takes any Close frame
             // as final, whatever its code, and subscribes again only after a connection that broke.
             SessionEnd::Stopping | SessionEnd::Idle => {

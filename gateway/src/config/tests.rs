@@ -1,6 +1,6 @@
 //! Tests of loading and validating the configuration.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, path::MAIN_SEPARATOR};
 
 use super::*;
 use crate::protocol::TopicName;
@@ -48,7 +48,7 @@ impl User {
     }
 
     fn relative(&self, text: &str) -> String {
-        text.replace(&format!("{}/", self.home.path().display()), "")
+        text.replace(&format!("{}{MAIN_SEPARATOR}", self.home.path().display()), "")
     }
 }
 
@@ -232,10 +232,8 @@ fn paths_come_from_flags_variables_or_user_directories() {
     );
     let mut user = User::new();
     user.sources.file = Some(user.home.path().join("other.toml"));
-    assert_eq!(
-        user.errors(),
-        "other.toml: cannot read the configuration file: No such file or directory (os error 2)"
-    );
+    let missing = std::io::Error::from_raw_os_error(2);
+    assert_eq!(user.errors(), format!("other.toml: cannot read the configuration file: {missing}"));
 }
 
 #[test]

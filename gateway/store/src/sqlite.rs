@@ -279,6 +279,10 @@ mod tests {
         fs::File::create(&path).unwrap();
         // Another connection locks the whole file, like an emulated `flock` on a network share.
         let locker = Connection::open(&path).unwrap();
+        if cfg!(windows) {
+            // There, the locker's own journal would remain, because an open one cannot be deleted.
+            locker.pragma_update(None, "journal_mode", "MEMORY").unwrap();
+        }
         locker.execute_batch("BEGIN EXCLUSIVE").unwrap();
         let mut draft = open_draft(&path).unwrap();
         rusqlite::backup::Backup::new(&source, &mut draft).unwrap().step(-1).unwrap();

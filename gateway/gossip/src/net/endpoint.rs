@@ -252,7 +252,8 @@ mod tests {
         .await;
         let error = result.map(drop).unwrap_err().to_string();
         assert!(error.starts_with("endpoint.bind: "), "{error}");
-        assert!(error.contains(&address.to_string()) && error.contains("in use"), "{error}");
+        let in_use = if cfg!(windows) { "os error 10048" } else { "in use" };
+        assert!(error.contains(&address.to_string()) && error.contains(in_use), "{error}");
     }
 
     #[tokio::test]

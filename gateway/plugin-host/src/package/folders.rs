@@ -314,12 +314,7 @@ pub(super) fn previous_version(folder: &Path, id: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::thread;
-
     use super::*;
-
-    /// Longer than the resolution of file times.
-    const MOMENT: Duration = Duration::from_millis(30);
 
     #[test]
     fn files_are_ready_when_they_stop_changing() {
@@ -386,6 +381,10 @@ mod tests {
     #[cfg(unix)]
     #[test]
     fn moved_files_are_ready_at_once() {
+        use std::thread;
+        /// Longer than the resolution of file times.
+        const MOMENT: Duration = Duration::from_millis(30);
+
         let dir = tempfile::tempdir().unwrap();
         let (draft, folder) = (dir.path().join(".draft"), dir.path().join("a"));
         fs::create_dir(&draft).unwrap();

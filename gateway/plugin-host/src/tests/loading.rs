@@ -89,7 +89,8 @@ fn a_broken_plugin_is_logged_once_and_refuses_its_scope() {
     });
     let lines: Vec<_> = log.lines().collect();
     assert_eq!(lines.len(), 1, "{log}");
-    assert!(lines[0].contains("ERROR") && lines[0].contains("bad/plugin.wasm"), "{log}");
+    let file = Path::new("bad").join("plugin.wasm").display().to_string();
+    assert!(lines[0].contains("ERROR") && lines[0].contains(&file), "{log}");
     assert!(lines[0].contains("plugin failed to load; events in its scope are refused"), "{log}");
 }
 

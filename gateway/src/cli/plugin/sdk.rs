@@ -106,7 +106,8 @@ mod tests {
             let place = root.join(place);
             let there: BTreeSet<_> = below(&place)
                 .iter()
-                .map(|path| path.strip_prefix(&place).unwrap().to_str().unwrap().to_owned())
+                .map(|path| path.strip_prefix(&place).unwrap().to_str().unwrap())
+                .map(|name| name.replace(std::path::MAIN_SEPARATOR, "/"))
                 .collect();
             let listed: BTreeSet<_> = listed.iter().map(|(name, _)| (*name).to_owned()).collect();
             assert_eq!(listed, there, "list all files of {} in sdk.rs", place.display());

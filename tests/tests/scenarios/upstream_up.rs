@@ -86,51 +86,6 @@ async fn events_published_while_the_relay_was_down_arrive_later() {
     assert_eq!(status["refused"], json!({}), "{status}");
 }
 
-/// Deletion requests and requests to vanish are sent like the events that they refer to, even if the stream's
-/// filter does not include their kinds.
-#[tokio::test(flavor = "multi_thread")]
-async fn deletion_and_vanish_requests_cross_both_ways() {
-    let [local, remote, gone] = [(); 3].map(|()| Keys::generate());
-    let relay = ReferenceRelay::start(&[]).await;
-    let more = "direction = \"both\"\nfilter = { kinds = [1] }\ntopics = [\"town\"]";
-    let gateway = builder("A").table(&stream("s", &[&relay], more)).start().await;
-    gateway
-        .wait_for_stream("s", "connected", SOON, |s| s["relays"][0]["connected_since"].is_u64())
-        .await;
-    let mut here = RawClient::connect(&gateway.topic_url("town")).await;
-    let mut there = RawClient::connect(&relay.url()).await;
-    let (note, other) = (events::note(&local, "ours"), events::note(&remote, "theirs"));
-    let last = events::note(&gone, "who wants to be forgotten");
-    here.publish_accepted(&note).await;
-    here.publish_accepted(&last).await;
-    there.publish_accepted(&other).await;
-    wait_until_stored(&relay, &[note.clone(), last.clone()]).await;
-    let is_here = async |event: &Event| {
-        let mut client = RawClient::connect(&gateway.url()).await;
-        !client.stored_ids(&[json!({"ids": [event.id.to_hex()]})]).await.is_empty()
-    };
-    poll_until("theirs here", SOON, async || is_here(&other).await.then_some(())).await;
-
-    let delete = |keys: &Keys, event: &Event| {
-        let tags: &[&[&str]] = &[&["e", &event.id.to_hex()], &["k", "1"]];
-        events::event(keys, 5, "", tags, events::now())
-    };
-    let reaction = events::event(&local, 7, "+", &[&["e", &note.id.to_hex()]], events::now());
-    let vanish = events::event(&gone, 62, "", &[&["relay", "ALL_RELAYS"]], events::now());
-    let (deletion, remote) = (delete(&local, &note), delete(&remote, &other));
-    here.publish_accepted(&reaction).await;
-    here.publish_accepted(&deletion).await;
-    here.publish_accepted(&vanish).await;
-    there.publish_accepted(&remote).await;
-    wait_until_stored(&relay, &[deletion, vanish]).await;
-    poll_until("the relay deleted ours", SOON, async || {
-        stored(&relay, &events::ids([&note])).await.is_empty().then_some(())
-    })
-    .await;
-    poll_until("theirs deleted here", SOON, async || (!is_here(&other).await).then_some(())).await;
-    assert!(stored(&relay, &events::ids([&reaction])).await.is_empty(), "the filter excludes it");
-}
-
 /// Two gateways bridge the same relay and the same topic, and send each event only once.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_bridges_send_each_event_to_the_relay_once() {

@@ -177,6 +177,7 @@ async fn deletion_and_vanish_requests_cross_both_ways() {
     all.extend(requests);
     relay.has_exactly(&all).await;
     gateway.has_matching("town", json!({"kinds": [1]}), &[]).await;
+    assert_eq!(gateway.count_stored(&all[..3]).await, 0);
 }
 
 /// Waits until 60 events have arrived, at most ten per second.

@@ -66,17 +66,14 @@ impl World {
     }
 
     fn transmit(&mut self, end: usize, bytes: Vec<u8>) {
-        use wire::{Broadcast, Message};
-        let is_broadcast = match postcard::from_bytes(&bytes) {
-            Ok(Message::Broadcast(Broadcast::Gossip { .. })) => {
-                self.frames += 1;
-                true
-            }
-            message => {
-                self.control += 1;
-                matches!(message, Ok(Message::Broadcast(_)))
-            }
-        };
+        if bytes.starts_with(&wire::GOSSIP) {
+            self.frames += 1;
+        } else {
+            self.control += 1;
+        }
+
+        // All kinds of broadcasts have the same first byte.
+        let is_broadcast = bytes[0] == wire::GOSSIP[0];
         if !(is_broadcast && self.network.loses(&mut self.random)) {
             self.after_latency(end, SimEvent::Message { end: end ^ 1, bytes });
         }
@@ -98,10 +95,8 @@ impl World {
 
     pub fn receives(&mut self, node: usize, end: usize, bytes: &[u8]) {
         if let Some(id) = self.open_id(end) {
-            // The scope and the hops are the last two bytes of a message with content.
-            if let Ok(wire::Message::Broadcast(wire::Broadcast::Gossip { id, .. })) =
-                postcard::from_bytes(bytes)
-            {
+            // A message with content begins with its id, and ends with the hops.
+            if let Some(&id) = bytes.strip_prefix(&wire::GOSSIP).and_then(<[u8]>::first_chunk) {
                 self.nodes[node].hops.entry(id).or_insert(u32::from(bytes[bytes.len() - 1]) + 1);
             }
             self.gossip(node, |swarms, now| swarms.receive(id, TOPIC, bytes, now));

@@ -96,6 +96,7 @@ impl World {
         }
         let homes = relays.values().filter(|opened| opened.role == Role::Home).count();
         assert!(homes <= self.limits.relays.max(1));
+        let mut homes_by_host = BTreeMap::new();
         for (relay, opened) in relays {
             assert!(!left_out.contains_key(relay), "{relay} is open and left out");
             let has_authors = !opened.homes.is_empty() || !opened.stand_ins.is_empty();
@@ -106,10 +107,9 @@ impl World {
             assert!(opened.homes.iter().all(|author| here(author, |place| &place.homes)));
             assert!(opened.stand_ins.iter().all(|author| here(author, |place| &place.stand_ins)));
             if opened.role == Role::Home {
-                let of_host = relays.iter().filter(|(other, opened)| {
-                    opened.role == Role::Home && other.host() == relay.host()
-                });
-                assert!(of_host.count() <= self.limits.per_host);
+                let of_host = homes_by_host.entry(relay.host()).or_insert(0);
+                *of_host += 1;
+                assert!(*of_host <= self.limits.per_host);
             }
         }
     }

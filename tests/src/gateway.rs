@@ -13,7 +13,7 @@ use nostr_sdk::Keys;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{Child, Namespace, Testnet, http, poll_until};
+use crate::{Child, Namespace, Testnet, compiled_plugins, http, poll_until};
 
 /// Includes migrations and Cranelift compilation on a busy machine.
 const START: Duration = Duration::from_secs(120);
@@ -37,6 +37,7 @@ pub struct GatewayBuilder {
     arguments: Vec<String>,
     namespace: Option<Arc<Namespace>>,
     start: Duration,
+    gets_compiled_plugins: bool,
 }
 
 impl GatewayBuilder {
@@ -56,6 +57,7 @@ impl GatewayBuilder {
             arguments: Vec::new(),
             namespace: None,
             start: START,
+            gets_compiled_plugins: true,
         };
         builder
             .set("relay", "listen", r#""127.0.0.1:0""#)
@@ -156,6 +158,12 @@ impl GatewayBuilder {
     /// Sets the start timeout, where the default is too short.
     pub fn start_within(mut self, start: Duration) -> Self {
         self.start = start;
+        self
+    }
+
+    /// Leaves the cache of compiled plugins to the gateway, for tests that look at it.
+    pub fn compile_own_plugins(mut self) -> Self {
+        self.gets_compiled_plugins = false;
         self
     }
 
@@ -277,7 +285,25 @@ impl GatewayBuilder {
         fs::rename(new, file).unwrap();
     }
 
+    /// Spares a command the compiling of the plugins that it will load.
+    fn provide_compiled_plugins(&self, arguments: &[&str]) {
+        let data_dir = self.data_dir();
+        match arguments {
+            ["run" | "import" | "sync", ..] => {
+                compiled_plugins::provide_installed(&self.binary, &data_dir)
+            }
+            ["plugin", "add", source, ..] => {
+                compiled_plugins::provide_added(&self.binary, source, &data_dir)
+            }
+            _ => {}
+        }
+    }
+
     fn program(&self, arguments: &[&str]) -> Command {
+        if self.gets_compiled_plugins {
+            self.provide_compiled_plugins(arguments);
+        }
+
         let mut command = match &self.namespace {
             Some(namespace) => namespace.command(&self.binary),
             None => Command::new(&self.binary),

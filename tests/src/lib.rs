@@ -6,6 +6,7 @@
 pub mod assert_events;
 mod child;
 pub mod client;
+mod compiled_plugins;
 mod counting_proxy;
 mod dht;
 pub mod events;

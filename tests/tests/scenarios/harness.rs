@@ -1,15 +1,18 @@
-//! Tests the test harness itself, without a gateway. A failure here means that the tests are broken.
+//! Tests the test harness itself. A failure here means that the tests are broken.
+
+use std::{fs, os::unix::fs::MetadataExt};
 
 use mainline::{Dht, MutableItem, SigningKey};
 use nostr_gateway_tests::{
-    Network, REPLY_TIMEOUT, RawClient, ReferenceRelay, ScriptedRelay, Testnet, events, http,
+    GatewayBuilder, Network, REPLY_TIMEOUT, RawClient, ReferenceRelay, ScriptedRelay, Testnet,
+    events, http,
     scripted::{OnConnect, Script},
     sdk_client,
 };
 use nostr_sdk::{Filter, Keys};
 use serde_json::json;
 
-use crate::{DHT_TESTNET, interop};
+use crate::{DHT_TESTNET, GATEWAY, interop};
 
 #[test]
 fn the_assortment_has_typical_kinds_and_sizes() {
@@ -55,6 +58,24 @@ async fn scripted_relays_count_documents_apart_from_connections() {
     assert!(RawClient::try_connect(&relay.url()).await.is_err());
     let counts = relay.counts();
     assert_eq!((counts.documents, counts.connections), (1, 1));
+}
+
+/// A gateway that compiled the plugin again would add a file or replace this one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_uses_the_compiled_plugin_that_it_gets() {
+    let builder = GatewayBuilder::new(GATEWAY, "A");
+    let _gateway = builder.clone().start().await;
+    let cached_files = || {
+        let entries = fs::read_dir(builder.data_dir().join("plugin-cache")).unwrap();
+        Vec::from_iter(entries.map(|entry| entry.unwrap().metadata().unwrap().ino()))
+    };
+
+    let adding = builder.spawn_command(&["plugin", "add", "blocklist"]);
+    let provided = cached_files();
+    assert_eq!(provided.len(), 2, "the key and the plugin");
+
+    builder.wait_for_exit(adding).await.assert_success();
+    assert_eq!(cached_files(), provided);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -165,7 +165,7 @@ async fn a_thousand_traps_do_not_leak_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn plugins_are_managed_by_command() {
     let outside = tempfile::tempdir().unwrap();
-    let builder = builder("A");
+    let builder = builder("A").compile_own_plugins();
     let blocklist = shipped("blocklist");
     let blocklist = blocklist.to_str().unwrap();
 

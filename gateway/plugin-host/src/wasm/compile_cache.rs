@@ -262,11 +262,13 @@ mod tests {
     pub fn compiled_once(engine: &Engine, cores: Cores, bytes: &[u8]) -> wasmtime::Result<Vec<u8>> {
         static COMPILED: Mutex<BTreeMap<String, Vec<u8>>> = Mutex::new(BTreeMap::new());
         let name = name(engine, bytes);
-        if let Some(compiled) = COMPILED.lock().get(&name) {
+        // Held while compiling, because tests that start together need the same component.
+        let mut all = COMPILED.lock();
+        if let Some(compiled) = all.get(&name) {
             return Ok(compiled.clone());
         }
         let compiled = precompile(bytes, cores)?;
-        COMPILED.lock().insert(name, compiled.clone());
+        all.insert(name, compiled.clone());
         Ok(compiled)
     }
 

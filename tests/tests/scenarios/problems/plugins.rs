@@ -19,7 +19,6 @@ pub async fn a_plugin_is_mended() -> [Ended; 3] {
     let component = builder.plugin_folder("fixtures").join("fixtures.wasm");
     let intact = fs::read(&component).unwrap();
     let truncate = || replace(&component, &intact[..intact.len() / 2]);
-    // The first start compiles the component, which can take more than a minute on a busy machine.
     let mut gateway = builder.start().await;
     gateway.interrupt().await;
     truncate();

@@ -24,7 +24,7 @@ use crate::common::plugins::{SOON, builder, compiled, fixture, manifest};
 async fn each_event_is_checked_once_while_plugins_change() {
     let swaps: u64 = size(2, 8);
     // Many of the events are old, and would stay local.
-    let builder = builder("A").share_all();
+    let builder = builder("A").share_all().compile_own_plugins();
     let folder = builder.plugin_folder("a");
     fixture(folder.parent().unwrap(), "a", "[config]\nsay = \"version 0\"\n");
     let gateway = builder.start().await;

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Builds the shipped plugins and the test fixtures as WebAssembly components.
 #
-#   plugins/build.sh           builds them and writes NAME/NAME.wasm and NAME/NAME.wasm.sha256
-#   plugins/build.sh --check   builds them into a temporary folder and compares with the committed files
+#   plugins/build.sh                  builds them and writes NAME/NAME.wasm, NAME/NAME.wasm.sha256 and build.sha256
+#   plugins/build.sh --check          builds them into a temporary folder and compares with the committed files
+#   plugins/build.sh --check-sources  builds nothing, and fails if a source has changed since the last build
 #
 # Exit code: 0 done, 1 a build failed or a component differs, 2 wrong usage,
 # 3 this machine cannot build them (or, with --check, cannot build them reproducibly).
@@ -15,15 +16,30 @@ committed_by=1.95.0
 
 check=
 case "${1-}" in
-  "") ;;
+  "" | --check-sources) ;;
   --check) check=yes ;;
-  *) echo "usage: plugins/build.sh [--check]" >&2; exit 2 ;;
+  *) echo "usage: plugins/build.sh [--check | --check-sources]" >&2; exit 2 ;;
 esac
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 repository=$(dirname "$here")
 cd "$here"
 cannot() { echo "cannot build the plugins: $1" >&2; exit 3; }
+
+# The hashes of all that goes into the components, and of these.
+hashes() {
+  find -L build.sh Cargo.toml Cargo.lock ../wit sdk componentize "${plugins[@]}" \
+    \( -name tests -o -name tests.rs -o -name interfaces -o -name target -o -name '.*' -o -name '*~' \) -prune -o \
+    -type f \( -path '*/src/*' -o -name Cargo.toml -o -name Cargo.lock -o -name build.sh -o -name build.rs \
+    -o -name '*.wit' -o -name '*.wasm' \) -print0 \
+    | LC_ALL=C sort -z | xargs -0 sha256sum
+}
+
+if [ "${1-}" = --check-sources ]; then
+  hashes | diff build.sha256 - >&2 && exit 0
+  echo "these files have changed since the components were built: run plugins/build.sh and commit" >&2
+  exit 1
+fi
 
 command -v rustc >/dev/null && command -v cargo >/dev/null || cannot "there is no Rust toolchain"
 sysroot=$(rustc --print sysroot)
@@ -80,6 +96,7 @@ for plugin in "${plugins[@]}"; do
     differs=1
   fi
 done
+[ "$check" ] || hashes >build.sha256
 if [ ! "$check" ] && [ ! "$reproducible" ]; then
   echo "note: not built like the committed ones (rustc $committed_by with its source); do not commit these" >&2
 fi

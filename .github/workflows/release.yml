@@ -66,7 +66,7 @@ jobs:
       - name: Test
         if: runner.os == 'Linux'
         run: cargo test --locked
-      # The tests of the other packages assume Linux. The main job below covers those.
+      # check.yml tests the other packages on these systems. Here, the main job below covers them.
       - name: Test the portable packages
         if: runner.os != 'Linux'
         run: cargo test --locked --package nostr-gateway-sys --package nostr-gateway-protocol

@@ -1,6 +1,6 @@
 # `just` lists the recipes. What CI checks, it checks with the same commands: .ci/run STEP.
 
-# Artefacts in the clone, shared with plain cargo commands. CI keeps its own outside.
+# Builds in the clone, whose dependencies plain cargo commands share. CI keeps its own outside.
 export CI_TARGET := env_var_or_default("CARGO_TARGET_DIR", justfile_directory() / "target")
 
 _list:
@@ -18,9 +18,10 @@ fmt:
     cd gateway/benches && cargo fmt
     npx --yes prettier@3.6.2 --write gateway/src/page/static/*.js gateway/src/page/static/*.css gateway/src/page/static/types.d.ts
 
-# Formatting and lints, as CI checks them
+# Formatting and lints of the gateway and its tests
 lint:
-    .ci/run format lint
+    cargo fmt --all --check
+    cargo clippy --workspace --all-targets --test examples -- -D warnings
 
 # The tests that need no root and no other programs. `just test NAME` runs some
 test *FILTER:
@@ -102,6 +103,6 @@ image:
 compose:
     docker compose up --build
 
-# What CI runs; `just ci full` adds the steps for a release
+# What CI runs; `just ci quick` checks only what has changed, and `just ci full` adds the steps for a release
 ci *STEPS:
     .ci/run {{STEPS}}

@@ -42,7 +42,10 @@ refuses() {
 
 # Makes $base, a minimal Debian with systemd, unless it is there.
 base=$cache/debian-1.tar
-make_base() {
+make_base() (
+  # Tests that run side by side make it once.
+  exec 8>"$base.lock"
+  flock 8
   [ ! -e "$base" ] || return 0
   local root=$cache/debian.part
   rm -rf "$root"
@@ -56,7 +59,7 @@ make_base() {
   mv "$root.tar" "$base"
   rm -rf "$root"
   say "made a minimal Debian"
-}
+)
 
 # unpack FOLDER PACKAGE...: unpacks Debian packages, whose installation would start services on this machine.
 unpack() {

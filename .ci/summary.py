@@ -10,7 +10,7 @@ LINES_OF_A_FAILURE = 40
 LINES_OF_A_PANIC = 6
 MAX_LINE_LENGTH = 400
 
-# A result of `cargo test` with `--report-time`, and one of the history test or of a guide.
+# A result of `cargo test` with `--report-time`, and one of a client, a guide or the history test.
 UNIT_TEST = re.compile(r"^test (?P<name>\S+) .*\.\.\. (?P<result>ok|FAILED) <(?P<seconds>[\d.]+)s>", re.MULTILINE)
 SCRIPT_TEST = re.compile(r"^(?P<result>ok|FAILED): (?P<name>.+?) \((?P<seconds>\d+) s\)", re.MULTILINE)
 

@@ -26,7 +26,11 @@ use nostr_gateway_tests::{
     Child, Gateway, GatewayBuilder,
     tls::{self, Certificate},
 };
-use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    task::JoinSet,
+    time::Instant,
+};
 
 use table::Outcome;
 
@@ -51,7 +55,10 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Libraries that run at once. Eight of them start a browser and several gateways. All together overload two cores,
 /// so that a page needs longer to load than its timeout.
-static RUNNING: Semaphore = Semaphore::const_new(3);
+static RUNNING: Semaphore = Semaphore::const_new(4);
+
+/// These mostly wait, and take the longest. They start first, so that the others run beside them.
+const SLOWEST: [&str; 3] = ["page", "page-people", "tasks"];
 
 /// A client library with its test program and the required checks.
 struct Library {
@@ -301,8 +308,15 @@ async fn main() -> ExitCode {
             words.is_empty() || words.iter().any(|word| library.name.contains(*word))
         });
 
+    let mut libraries = Vec::from_iter(libraries);
+    libraries.sort_by_key(|library| !SLOWEST.contains(&library.name));
+
     let begin = Instant::now();
-    let mut running: JoinSet<(usize, usize)> = libraries.map(run).collect();
+    let mut running = JoinSet::new();
+    for library in libraries {
+        running.spawn(run(library, RUNNING.acquire().await.unwrap()));
+    }
+
     let (mut passed, mut failed) = (0, 0);
     // Without the libraries that `run` installs most are skipped, and a word may be meant for other tests.
     if installed && running.is_empty() {
@@ -325,8 +339,8 @@ async fn main() -> ExitCode {
 }
 
 /// Runs the program of one library. Returns the number of passed checks and of all checks.
-async fn run(library: &'static Library) -> (usize, usize) {
-    let _permit = RUNNING.acquire().await.unwrap();
+async fn run(library: &'static Library, _permit: SemaphorePermit<'static>) -> (usize, usize) {
+    let begin = Instant::now();
     // Restarts keep the port, so that clients can reconnect.
     let gateway = GatewayBuilder::new(GATEWAY, library.name).topics(&[TOPIC]);
     let gateway = (library.configure)(gateway).start().await;
@@ -372,6 +386,9 @@ async fn run(library: &'static Library) -> (usize, usize) {
         print_output(library.name, &child, gateway.as_ref());
     }
     child.kill().await;
+
+    let result = if passed == all { "ok" } else { "FAILED" };
+    println!("{result}: client {} ({} s)", library.name, begin.elapsed().as_secs());
     (passed, all)
 }
 

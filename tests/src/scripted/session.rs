@@ -30,7 +30,7 @@ pub(super) struct Session {
     closing: broadcast::Receiver<String>,
     subscriptions: BTreeMap<String, Vec<Filter>>,
     negentropies: HashMap<String, Negentropy<'static, NegentropyStorageVector>>,
-    /// Subscriptions with [`OnReq::Endless`], and their interval.
+    /// Subscriptions with [`super::OnReq::Endless`], and their interval.
     endless: BTreeMap<String, Duration>,
     /// Number of events generated for them.
     generated: u64,

@@ -12,11 +12,11 @@ use futures_util::{FutureExt, future::BoxFuture};
 use iroh::{Endpoint, SecretKey, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
     Audience, Candidate, Context, Count, Decision, Direction, EventReader, EventWriter, IdSet,
-    Ingest, JoinSource, JoinedTopics, LogEntry, MemorySecrets, Origin, Outcome, PeerStore,
-    Placement, Policy, PolicyWorker, Presence, PrivateTopics, Reach, Removal, Routes, Routing,
-    SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, SecretStore, Seq, Span, StartIngest,
-    StoreError, Target, TopicIds, TopicStore, Viewer, Visit, VisitHandler, VisitPolicy, Withheld,
-    Write, WriteOutcome, neighbor_queries::QueryStore, retry::Discard,
+    Ingest, JoinSource, JoinedTopics, LogEntry, MemorySecrets, Origin, Outcome, PeerId, PeerStore,
+    Placement, Policy, PolicyWorker, Presence, PrivateTopics, Reach, Related, Removal, Routes,
+    Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, SecretStore, Seq, Span,
+    StartIngest, StoreError, Target, TopicIds, TopicStore, Viewer, Visit, VisitHandler,
+    VisitPolicy, Withheld, Write, WriteOutcome, neighbor_queries::QueryStore, retry::Discard,
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, VerifiedEvent,
@@ -94,6 +94,20 @@ impl MemoryLog {
 }
 
 impl EventWriter for MemoryLog {
+    fn related(&self, _: &Event, _: &Origin) -> Result<Related, StoreError> {
+        Ok(Default::default())
+    }
+
+    fn conceals(&self, _: &Event, _: &Viewer) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    fn delete_older_versions(&self, _: &VerifiedEvent, _: &Placement) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn record_unconfirmed(&self, _: EventId, _: TopicName, _: PeerId) {}
+
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
         let id = &event.id;
         let known = self.entries().iter().any(|entry| entry.event.id == *id);
@@ -353,6 +367,10 @@ struct Open;
 impl Policy for Open {
     fn worker(&self) -> Box<dyn PolicyWorker> {
         Box::new(Open)
+    }
+
+    fn has_plugins_for(&self, _: Direction<'_>) -> bool {
+        false
     }
 }
 

@@ -1,13 +1,17 @@
 //! Computes the audience and the topics of an event. This is the only place that decides them, for every way
 //! in, and it does no I/O. `docs/spec/sharing.md` has the rules as tables.
 //!
-//! It first places the event as if it were new, from its way in and from the events that it refers to. If the
-//! gateway knows the event, its present audience then widens only as far as this way in has the authority.
+//! It first places the event as if it were new: `topics.rs` lists the sources of its topics, and `rules.rs` the
+//! rules for its audience. `deferral.rs` may put its sharing off. If the gateway knows the event, `widening.rs` then
+//! widens its present audience only as far as this way in has the authority.
 
 mod answers;
 mod deferral;
 mod following;
 mod mail;
+mod remarks;
+mod rules;
+mod topics;
 mod widening;
 
 use nostr_gateway_protocol::{Event, Reason, TopicName, kinds};
@@ -119,47 +123,19 @@ pub(super) fn place(
     if event.kind == kinds::MAIL {
         return mail::place(way);
     }
+
     let placing = Placing { event, way, related, plugins, routing };
-    let (mut wanted, mut remark) = placing.as_new();
-    if let Target::Routed(SharingRule { refusal_of_protected: Some(why), .. }) = way.target
-        && event.is_protected()
-        && !wanted.audience.is_private()
-    {
-        return Err(Reason::blocked(why));
-    }
-    wanted.writer = placing.client().and_then(Viewer::writer).or(wanted.writer);
-    wanted.is_from_relay |= placing.is_from_relay();
-    let (mut placement, mut deferred) = placing.defer(&wanted);
-    if placement.audience == Audience::Public {
-        placement.writer = None;
-    }
+    let mut placed = placing.as_new()?;
     if let Some(present) = &related.present {
-        let widened = placing.widen(present, &placement);
-        let asks_for_more = deferred.is_some()
-            || placement.audience == Audience::Public
-            || placement.topics.iter().any(|topic| !present.topics.contains(topic));
-        let is_denied = widened.is_none() && asks_for_more;
-        if is_denied
-            && !conceal_presence
-            && placing.names_private_topics()
-            && placing.client().is_some()
-        {
-            return Err(placing.not_its_author());
-        }
-        deferred = deferred.filter(|_| widened.is_some());
-        placement = widened.unwrap_or_else(|| placing.unchanged(present));
-        if !conceal_presence {
-            let is_as_new =
-                placement.audience == wanted.audience && placement.audience.is_private();
-            remark = if is_denied { Some(Remark::Unchanged) } else { remark.filter(|_| is_as_new) };
-        }
+        placed = placing.as_known(placed, present, conceal_presence)?;
     }
-    if let Some(awaited) = deferred.as_ref().and_then(|deferred| deferred.awaits) {
-        remark = Some(Remark::Awaits(awaited));
-    } else if event.class() == kinds::Class::Ephemeral && placement.audience == WAITING {
-        remark = Some(Remark::Undeliverable("it answers an event that may be private"));
+
+    if let Some(awaited) = placed.deferred.as_ref().and_then(|deferred| deferred.awaits) {
+        placed.remark = Some(Remark::Awaits(awaited));
+    } else if event.class() == kinds::Class::Ephemeral && placed.placement.audience == WAITING {
+        placed.remark = Some(Remark::Undeliverable("it answers an event that may be private"));
     }
-    Ok(Placed { placement, wanted, deferred, remark })
+    Ok(placed)
 }
 
 /// The audience that a deletion request (NIP-09) may not exceed, because it reveals the ids of its targets.
@@ -206,157 +182,25 @@ struct Placing<'a> {
 }
 
 impl Placing<'_> {
-    fn as_new(&self) -> (Placement, Option<Remark>) {
-        let answer = self.as_answer();
-        let mut placement = match (&answer, &self.way.target) {
-            (Some((topic, _)), _) => Placement::private(self.allowed(topic.iter().cloned())),
-            (_, Target::Marked(marked)) if marked.audience.is_private() => Placement {
-                is_from_relay: marked.is_from_relay,
-                ..Placement::private(self.allowed(self.way.topics.clone()))
-            },
-            (_, Target::Approved(decided)) => {
-                Placement { topics: self.way.topics.clone(), ..decided.clone() }
-            }
-            (_, Target::Successor(_)) => self.as_successor(),
-            (_, Target::Found(_)) => self.as_found(),
-            (
-                _,
-                Target::Routed(_)
-                | Target::Topics(_)
-                | Target::Marked(_)
-                | Target::Restored(_)
-                | Target::Shared(_)
-                | Target::Released { .. },
-            ) => self.by_topics(),
-        };
-        if kinds::is_for_parties_only(self.event.kind) {
-            placement.audience = Audience::Parties;
-        }
-        let unusual =
-            || Remark::of(self.event, &placement, &self.routing.private, self.way.received_at);
-        let remark = match (answer, placement.audience) {
-            (_, Audience::Private)
-                if self.client().is_some() && crate::files::names_too_many(self.event) =>
-            {
-                unusual().or(Some(Remark::TooManyFiles))
-            }
-            (Some((None, remark)), _) => remark,
-            (Some((Some(_), remark)), _) => unusual().or(remark),
-            _ if self.is_request() => self.remark_on_request(&placement),
-            (_, Audience::Public | Audience::Local(LocalReason::Held))
-                if self.client().is_some() && crate::files::links_loopback(self.event) =>
-            {
-                Some(Remark::LocalLink)
-            }
-            (_, Audience::Local(LocalReason::Held)) => None,
-            // Without a default topic, the gateway is a plain relay for its clients.
-            (_, Audience::Local(LocalReason::Barred) | Audience::Parties)
-                if placement.topics.is_empty() && !self.routing.has_default() =>
-            {
-                None
-            }
-            _ => unusual(),
-        };
-        (placement, remark)
-    }
-
-    /// Places a neighbor's answer to a query. Neither routing nor plugins add a topic, but it follows the public
-    /// events that it makes obsolete.
-    fn as_found(&self) -> Placement {
-        let own = self.way.source_topic().filter(|own| !self.routing.private.contains(own));
-        let follows = self
-            .related
-            .obsoleted
-            .iter()
-            .any(|target| own.is_some() || target.audience == Audience::Public);
-        match own {
-            _ if kinds::deletes_confidential(self.event) => {
-                Placement::new(Audience::Parties, Vec::new())
-            }
-            _ if follows => {
-                let mut topics = Vec::from_iter(own.cloned());
-                extend(&mut topics, self.followed_topics());
-                Placement::new(Audience::Public, topics)
-            }
-            Some(own) => Placement::new(Audience::Public, vec![own.clone()]),
-            None => {
-                let reason = self.routing.local_reason(self.event).unwrap_or(LocalReason::Fetched);
-                Placement::new(Audience::Local(reason), Vec::new())
-            }
-        }
-    }
-
-    /// Places an event by the topics that were named or routed, and by those of the events that it affects.
-    fn by_topics(&self) -> Placement {
-        let Self { event, way, related, routing, .. } = self;
-        let private = &routing.private;
-        // A request to delete direct messages is applied, but does not enter the topic that delivered it.
-        let own = way.origin.topic().filter(|_| !kinds::deletes_confidential(event));
-        // If a public topic delivered a request, it is known there, and members would notice its absence.
-        if event.kind == kinds::DELETION
-            && own.is_none_or(|own| private.contains(own))
-            && let Some(limit) = self.limit_of_request()
+    /// Places the event as if the gateway did not know it.
+    fn as_new(&self) -> Result<Placed, Reason> {
+        let mut wanted = rules::apply(self);
+        if let Target::Routed(SharingRule { refusal_of_protected: Some(why), .. }) = self.way.target
+            && self.event.is_protected()
+            && !wanted.audience.is_private()
         {
-            let mut topics = self.allowed(limit.topics.into_iter().filter(|t| private.contains(t)));
-            topics.retain(|topic| !self.is_from_relay() || self.may_follow_into(topic));
-            extend(&mut topics, own.cloned());
-            let audience = if topics.is_empty() { Audience::Parties } else { Audience::Private };
-            return Placement::new(audience, topics);
+            return Err(Reason::blocked(why));
         }
-        if way.is_copy() && self.is_request() {
-            return self.as_copied_request();
+
+        let remark = self.remark_on_new(&wanted);
+        wanted.writer = self.client().and_then(Viewer::writer).or(wanted.writer);
+        wanted.is_from_relay |= self.is_from_relay();
+
+        let (mut placement, deferred) = self.defer(&wanted);
+        if placement.audience == Audience::Public {
+            placement.writer = None;
         }
-        let local = self.local_reason();
-        // Plugins choose among topics only where the sender has not chosen a private one.
-        let is_fixed = self.names_private_topics() && !self.is_from_relay()
-            || matches!(way.target, Target::Shared(_) | Target::Restored(_))
-            || way.is_copy() && way.target == Target::FETCHED;
-        let mut topics = match &self.plugins.route {
-            Some(route) if !is_fixed => routing.joined_among(route),
-            _ if self.is_resolved() && matches!(way.target, Target::Routed(_)) => Vec::new(),
-            _ => way.topics.clone(),
-        };
-        extend(&mut topics, own.cloned());
-        let is_barred = kinds::barred_for_good(event).is_some();
-        let is_allowed = |topic: &TopicName| {
-            (!is_barred || private.contains(topic)) && !self.plugins.withheld.contains(topic)
-        };
-        topics.retain(is_allowed);
-        let was_public = matches!(way.target, Target::Restored(_));
-        let is_for_private = private.are_all_private(&topics) && !was_public;
-        let has_public_target = related.affected.iter().any(|t| t.audience == Audience::Public);
-        let is_request = self.is_request();
-        if is_request && local.is_some() && has_public_target && !is_for_private {
-            topics.clear();
-        }
-        // Requests follow their targets. So does a new version, unless it is only for private topics.
-        if !way.target.is_decided() && (is_request || !is_for_private && !is_barred) {
-            extend(&mut topics, self.followed_topics().into_iter().filter(is_allowed));
-        }
-        // A plugin that routes an event to no topic keeps it out of all.
-        if !is_for_private && self.plugins.route.as_ref().is_none_or(|route| !route.is_empty()) {
-            extend(&mut topics, related.context_of.iter().filter(|t| is_allowed(t)).cloned());
-        }
-        if is_request && !is_for_private && !way.target.is_decided() && self.client().is_some() {
-            extend(
-                &mut topics,
-                routing.joined_among(&related.found_in).into_iter().filter(is_allowed),
-            );
-        }
-        // Only the sharing of events that are not private is deferred, so a released one is not private.
-        let is_private = private.are_all_private(&topics)
-            && !way.target.is_decided()
-            && (is_for_private || is_barred || is_request && !has_public_target && !was_public);
-        // A cache writes back all that it reads, which must not move events to a private default topic.
-        let is_copy = related.present.is_some()
-            && matches!(local, Some(LocalReason::Localhost | LocalReason::CachingClient));
-        let audience = match local {
-            _ if is_private && !is_copy => Audience::Private,
-            _ if is_barred => Audience::Local(LocalReason::Barred),
-            Some(reason) if !(is_request && has_public_target) => Audience::Local(reason),
-            _ => Audience::Public,
-        };
-        Placement::new(audience, topics)
+        Ok(Placed { placement, wanted, deferred, remark })
     }
 
     /// Why the event stays local unless it is routed only to private topics.
@@ -422,5 +266,20 @@ impl Placing<'_> {
 
     fn is_request(&self) -> bool {
         kinds::is_request(self.event.kind)
+    }
+
+    /// Whether public topics never take such an event.
+    fn is_barred(&self) -> bool {
+        kinds::barred_for_good(self.event).is_some()
+    }
+
+    /// Whether it deletes or replaces a public event.
+    fn has_public_target(&self) -> bool {
+        self.related.affected.iter().any(|target| target.audience == Audience::Public)
+    }
+
+    /// Whether an export has recorded that it is public.
+    fn was_public(&self) -> bool {
+        matches!(self.way.target, Target::Restored(_))
     }
 }

@@ -39,10 +39,7 @@ pub trait Policy: Send + Sync + 'static {
     fn worker(&self) -> Box<dyn PolicyWorker>;
 
     /// Whether any plugin checks events in this direction. If not, callers skip the policy.
-    fn has_plugins_for(&self, direction: Direction<'_>) -> bool {
-        let _ = direction;
-        false
-    }
+    fn has_plugins_for(&self, direction: Direction<'_>) -> bool;
 
     /// The first of these plugins that is missing or disabled.
     fn missing_plugin(&self, plugins: &[String]) -> Option<String> {
@@ -96,7 +93,7 @@ pub trait PolicyWorker {
     /// Asks those plugins, after all others, about an inbound event that has proved to be public.
     fn evaluate_public(&mut self, event: &VerifiedEvent, context: &Context<'_>) -> Decision {
         let _ = (event, context);
-        Decision::Accept
+        Decision::Reject(Reason::error("this policy has no plugins for public events"))
     }
 
     /// Takes the id of the plugin that rejected or withheld the event in the last call, if one did.

@@ -186,10 +186,7 @@ pub trait EventWriter: Send + Sync + 'static {
     }
 
     /// What is stored of this event and of those that it refers to.
-    fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {
-        let _ = (event, origin);
-        Ok(Related::default())
-    }
+    fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError>;
 
     /// The topics of the public events whose context this event is.
     fn context_topics(&self, event: &Event) -> Result<BTreeSet<TopicName>, StoreError> {
@@ -209,16 +206,10 @@ pub trait EventWriter: Send + Sync + 'static {
         &self,
         event: &VerifiedEvent,
         placement: &Placement,
-    ) -> Result<(), StoreError> {
-        let _ = (event, placement);
-        Ok(())
-    }
+    ) -> Result<(), StoreError>;
 
     /// Whether the viewer may not learn that this event is or was stored.
-    fn conceals(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError> {
-        let _ = (event, viewer);
-        Ok(false)
-    }
+    fn conceals(&self, event: &Event, viewer: &Viewer) -> Result<bool, StoreError>;
 
     /// Queues an event for the next group commit; blocks while the queue is full.
     fn write(&self, write: Write) -> Result<(), StoreError>;
@@ -230,7 +221,7 @@ pub trait EventWriter: Send + Sync + 'static {
     }
 
     /// Records which peer has delivered an event to an unconfirmed topic, before the event is written.
-    fn record_unconfirmed(&self, _id: EventId, _topic: TopicName, _peer: PeerId) {}
+    fn record_unconfirmed(&self, id: EventId, topic: TopicName, peer: PeerId);
 
     /// Removes events. Returns their number after the commit.
     fn remove(&self, removal: Removal) -> Result<u64, StoreError>;

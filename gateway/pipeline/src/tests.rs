@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::FutureExt;
 use nostr_gateway_protocol::{
-    Event, Reason, TopicName, VerifiedEvent, limits::Limits, test_events::Author,
+    Event, EventId, Reason, TopicName, VerifiedEvent, limits::Limits, test_events::Author,
 };
 use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
@@ -25,7 +25,7 @@ use super::{
     config::LimitsConfig,
     moderation::{Change, RuleList},
 };
-use crate::refusals::Cause;
+use crate::{PeerId, Placement, Related, Viewer, refusals::Cause};
 
 /// Commits every event at once, and records the reported number of events in flight.
 #[derive(Default)]
@@ -34,6 +34,20 @@ struct Quick {
 }
 
 impl EventWriter for Quick {
+    fn related(&self, _: &Event, _: &Origin) -> Result<Related, StoreError> {
+        Ok(Default::default())
+    }
+
+    fn conceals(&self, _: &Event, _: &Viewer) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    fn delete_older_versions(&self, _: &VerifiedEvent, _: &Placement) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn record_unconfirmed(&self, _: EventId, _: TopicName, _: PeerId) {}
+
     fn presence(&self, _: &Event, _: &[TopicName]) -> Result<Presence, StoreError> {
         Ok(Presence::Unknown)
     }
@@ -81,6 +95,10 @@ impl ExternalQuery for Asking {
 impl Policy for Asking {
     fn worker(&self) -> Box<dyn PolicyWorker> {
         Box::new(self.clone())
+    }
+
+    fn has_plugins_for(&self, _: Direction<'_>) -> bool {
+        false
     }
 }
 

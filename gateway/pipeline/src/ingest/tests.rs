@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use nostr_gateway_protocol::{TopicName, VerifiedEvent, test_events::Author};
+use nostr_gateway_protocol::{EventId, TopicName, VerifiedEvent, test_events::Author};
 use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    Context, Decision, Direction, JoinedTopics, PolicyWorker, Presence, Removal, Routes,
-    StoreError, Withheld, Write, WriteOutcome,
+    Context, Decision, Direction, JoinedTopics, Placement, PolicyWorker, Presence, Related,
+    Removal, Routes, StoreError, Viewer, Withheld, Write, WriteOutcome,
     config::LimitsConfig,
     metrics::EventLabels,
     origin::PeerId,
@@ -41,6 +41,20 @@ impl Slow {
 }
 
 impl EventWriter for Slow {
+    fn related(&self, _: &Event, _: &Origin) -> Result<Related, StoreError> {
+        Ok(Default::default())
+    }
+
+    fn conceals(&self, _: &Event, _: &Viewer) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    fn delete_older_versions(&self, _: &VerifiedEvent, _: &Placement) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn record_unconfirmed(&self, _: EventId, _: TopicName, _: PeerId) {}
+
     fn presence(&self, event: &Event, _topics: &[TopicName]) -> Result<Presence, StoreError> {
         let is_known = self.known.lock().contains(&event.id);
         Ok(if is_known { Presence::Known } else { Presence::Unknown })
@@ -63,6 +77,10 @@ struct Open;
 impl Policy for Open {
     fn worker(&self) -> Box<dyn PolicyWorker> {
         Box::new(Self)
+    }
+
+    fn has_plugins_for(&self, _: Direction<'_>) -> bool {
+        false
     }
 }
 

@@ -5,7 +5,7 @@
 
 use nostr_gateway_protocol::{Event, TopicName, kinds};
 
-use super::{Placing, limit_of_deletion};
+use super::{Placing, extend, limit_of_deletion};
 use crate::{Audience, LocalReason, Origin, Placement, Remark, Viewer};
 
 impl Placing<'_> {
@@ -80,6 +80,32 @@ impl Placing<'_> {
                 Placement::new(Audience::Public, topics)
             }
             _ => Placement::private(topics),
+        }
+    }
+
+    /// Places a neighbor's answer to a query. Neither routing nor plugins add a topic, but it follows the public
+    /// events that it makes obsolete.
+    pub(super) fn as_found(&self) -> Placement {
+        let own = self.way.source_topic().filter(|own| !self.routing.private.contains(own));
+        let follows = self
+            .related
+            .obsoleted
+            .iter()
+            .any(|target| own.is_some() || target.audience == Audience::Public);
+        match own {
+            _ if kinds::deletes_confidential(self.event) => {
+                Placement::new(Audience::Parties, Vec::new())
+            }
+            _ if follows => {
+                let mut topics = Vec::from_iter(own.cloned());
+                extend(&mut topics, self.followed_topics());
+                Placement::new(Audience::Public, topics)
+            }
+            Some(own) => Placement::new(Audience::Public, vec![own.clone()]),
+            None => {
+                let reason = self.routing.local_reason(self.event).unwrap_or(LocalReason::Fetched);
+                Placement::new(Audience::Local(reason), Vec::new())
+            }
         }
     }
 

@@ -2,8 +2,8 @@
 
 use nostr_gateway_protocol::{Prefix, Reason, kinds};
 
-use super::{Placing, extend};
-use crate::{Audience, LocalReason, Origin, Placement, Target};
+use super::{Placed, Placing, extend};
+use crate::{Audience, LocalReason, Origin, Placement, Remark, Target};
 
 /// What a way in may do to an event that the gateway knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,8 +19,40 @@ enum Authority {
 }
 
 impl Placing<'_> {
+    /// Combines where the event would go if it were `new` with where it is.
+    pub(super) fn as_known(
+        &self,
+        new: Placed,
+        present: &Placement,
+        conceal_presence: bool,
+    ) -> Result<Placed, Reason> {
+        let widened = self.widen(present, &new.placement);
+        let asks_for_more = new.deferred.is_some()
+            || new.placement.audience == Audience::Public
+            || new.placement.topics.iter().any(|topic| !present.topics.contains(topic));
+        let is_denied = widened.is_none() && asks_for_more;
+        if is_denied && !conceal_presence && self.names_private_topics() && self.client().is_some()
+        {
+            return Err(self.not_its_author());
+        }
+
+        let deferred = new.deferred.filter(|_| widened.is_some());
+        let placement = widened.unwrap_or_else(|| self.unchanged(present));
+
+        let is_as_new =
+            placement.audience == new.wanted.audience && placement.audience.is_private();
+        let remark = if conceal_presence {
+            new.remark
+        } else if is_denied {
+            Some(Remark::Unchanged)
+        } else {
+            new.remark.filter(|_| is_as_new)
+        };
+        Ok(Placed { placement, wanted: new.wanted, deferred, remark })
+    }
+
     /// The placement of a known event after this copy; `None` if the copy may not change it.
-    pub(super) fn widen(&self, present: &Placement, wanted: &Placement) -> Option<Placement> {
+    fn widen(&self, present: &Placement, wanted: &Placement) -> Option<Placement> {
         let authority = self.authority(present);
         // A relay or a neighbor serves this profile or list, so a private topic does not make it a secret.
         let is_published = kinds::is_list_or_profile(self.event.kind)
@@ -77,7 +109,7 @@ impl Placing<'_> {
     }
 
     /// The present placement. A topic may have been left, or become public, since the event entered it.
-    pub(super) fn unchanged(&self, present: &Placement) -> Placement {
+    fn unchanged(&self, present: &Placement) -> Placement {
         let mut same = present.clone();
         same.is_from_relay |= self.is_from_relay();
         same.topics.retain(|topic| self.routing.private.contains(topic));
@@ -119,7 +151,7 @@ impl Placing<'_> {
         }
     }
 
-    pub(super) fn not_its_author(&self) -> Reason {
+    fn not_its_author(&self) -> Reason {
         let has_keys = self.client().is_some_and(|viewer| !viewer.keys().is_empty());
         let prefix = if has_keys { Prefix::Restricted } else { Prefix::AuthRequired };
         Reason::new(prefix, "this event is stored here, and only its author may add it to a topic")

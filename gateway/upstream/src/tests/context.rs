@@ -272,6 +272,10 @@ impl Policy for FailingPlugin {
     fn worker(&self) -> Box<dyn PolicyWorker> {
         Box::new(self.clone())
     }
+
+    fn has_plugins_for(&self, _: Direction<'_>) -> bool {
+        false
+    }
 }
 
 impl PolicyWorker for FailingPlugin {

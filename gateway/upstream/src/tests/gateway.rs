@@ -235,6 +235,10 @@ impl Policy for NoPlugins {
     fn worker(&self) -> Box<dyn PolicyWorker> {
         Box::new(Self)
     }
+
+    fn has_plugins_for(&self, _: Direction<'_>) -> bool {
+        false
+    }
 }
 
 impl PolicyWorker for NoPlugins {

@@ -1,0 +1,39 @@
+//! Chooses the remark in the OK of a new event.
+
+use super::Placing;
+use crate::{Audience, LocalReason, Placement, Remark, files};
+
+impl Placing<'_> {
+    pub(super) fn remark_on_new(&self, placement: &Placement) -> Option<Remark> {
+        let Self { event, way, routing, .. } = self;
+        let undelivered = || Remark::of(event, placement, &routing.private, way.received_at);
+        let is_from_client = self.client().is_some();
+
+        if placement.audience == Audience::Private && is_from_client && files::names_too_many(event)
+        {
+            return undelivered().or(Some(Remark::TooManyFiles));
+        }
+        if let Some((topic, remark)) = self.as_answer() {
+            return topic.and_then(|_| undelivered()).or(remark);
+        }
+        if self.is_request() {
+            return self.remark_on_request(placement);
+        }
+
+        match placement.audience {
+            Audience::Public | Audience::Local(LocalReason::Held)
+                if is_from_client && files::links_loopback(event) =>
+            {
+                Some(Remark::LocalLink)
+            }
+            Audience::Local(LocalReason::Held) => None,
+            // Without a default topic, the gateway is a plain relay for its clients.
+            Audience::Local(LocalReason::Barred) | Audience::Parties
+                if placement.topics.is_empty() && !routing.has_default() =>
+            {
+                None
+            }
+            _ => undelivered(),
+        }
+    }
+}

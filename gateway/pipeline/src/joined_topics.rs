@@ -120,11 +120,6 @@ impl TopicVisits {
 pub struct Visit(Arc<TopicVisits>);
 
 impl Visit {
-    /// Whether the topic was left.
-    pub fn is_over(&self) -> bool {
-        self.0.left.is_cancelled()
-    }
-
     /// Completes when the topic is left.
     pub fn left(&self) -> WaitForCancellationFutureOwned {
         self.0.left.clone().cancelled_owned()
@@ -260,7 +255,9 @@ mod tests {
         joined.remove(&topic("b"));
         joined.insert(topic("b"));
         left.await;
-        assert!(two.is_over() && !joined.enter(&topic("b")).unwrap().is_over());
+        assert!(
+            two.0.left.is_cancelled() && !joined.enter(&topic("b")).unwrap().0.left.is_cancelled()
+        );
         drop(two);
         assert!(joined.idle_for(&topic("b")) <= before.elapsed());
         let still = joined.enter(&topic("b")).unwrap();

@@ -76,6 +76,7 @@ mod remark;
 mod reply;
 pub mod retry;
 pub mod review;
+pub mod rights;
 mod routing;
 pub mod scan;
 mod scopes;
@@ -114,9 +115,10 @@ pub use policy::{
     PolicyWorker, QueryPolicy, QueryVerb, RotationAnswer, RotationMember, RotationPolicy,
     RotationQuery, VisitPolicy, Withheld, wait_for_decision,
 };
-pub use private_topics::{PrivateTopics, ReadRight, Room, TopicProgress};
+pub use private_topics::{PrivateTopics, Room, TopicProgress};
 pub use remark::Remark;
 pub use review::{PendingReview, ReviewQueue};
+pub use rights::{Rights, SharedViewer};
 pub use routing::{Routes, Routing};
 pub use scan::{QueryClient, Scan, ScanItem, ScanSender};
 pub use scopes::StreamScopes;
@@ -129,4 +131,4 @@ pub use store_traits::{
 };
 pub use target::{SharingRule, Target};
 pub use upstream_store::{DroppedEvent, PublishCursor, Receipt, StreamRelay, UpstreamStore};
-pub use viewer::{Identity, Relation, Role, SharedViewer, Viewer};
+pub use viewer::{Identity, Relation, Role, Viewer};

@@ -1,9 +1,8 @@
-//! Bans and exceptions that the operator sets at run time (NIP-86). Every event and connection reads the
-//! rules; they change rarely.
+//! The operator's rules about events, kinds and peers (NIP-86). Every event reads them; they change rarely. The bans
+//! of keys and addresses are [`crate::rights`].
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -12,10 +11,10 @@ use std::{
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
-use nostr_gateway_protocol::{Event, EventId, Network, PublicKey, Reason, kinds};
+use nostr_gateway_protocol::{Event, EventId, Reason, kinds};
 use tokio::sync::watch;
 
-use super::{Budgets, PeerId, StoreError};
+use super::{PeerId, Rights, StoreError, rights::Ban};
 
 /// Limit on the entries of one list.
 pub const MAX_ENTRIES: usize = 100_000;
@@ -23,16 +22,12 @@ pub const MAX_ENTRIES: usize = 100_000;
 /// The rule lists. Each maps items to a reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RuleList {
-    BannedPubkeys,
-    /// Keys that count as listed where `[access]` says `list`.
-    AllowedPubkeys,
     BannedEvents,
     /// Exceptions from the rules for authors and kinds.
     AllowedEvents,
     /// If there are any, events of other kinds are refused.
     AllowedKinds,
     DisallowedKinds,
-    BlockedIps,
     /// Other gateways. NIP-86 has no method for them.
     BannedPeers,
     /// `name`, `description` and `icon` of the relay; they override the configuration.
@@ -40,14 +35,11 @@ pub enum RuleList {
 }
 
 impl RuleList {
-    const ALL: [Self; 9] = [
-        Self::BannedPubkeys,
-        Self::AllowedPubkeys,
+    const ALL: [Self; 6] = [
         Self::BannedEvents,
         Self::AllowedEvents,
         Self::AllowedKinds,
         Self::DisallowedKinds,
-        Self::BlockedIps,
         Self::BannedPeers,
         Self::Relay,
     ];
@@ -55,21 +47,13 @@ impl RuleList {
     /// The name of the list in the database.
     pub const fn name(self) -> &'static str {
         match self {
-            Self::BannedPubkeys => "banned_pubkeys",
-            Self::AllowedPubkeys => "allowed_pubkeys",
             Self::BannedEvents => "banned_events",
             Self::AllowedEvents => "allowed_events",
             Self::AllowedKinds => "allowed_kinds",
             Self::DisallowedKinds => "disallowed_kinds",
-            Self::BlockedIps => "blocked_ips",
             Self::BannedPeers => "banned_peers",
             Self::Relay => "relay",
         }
-    }
-
-    /// Whether it bans events, by their author or their id.
-    pub const fn bans_events(self) -> bool {
-        matches!(self, Self::BannedPubkeys | Self::BannedEvents)
     }
 
     fn named(name: &str) -> Option<Self> {
@@ -127,13 +111,10 @@ type Entries<K> = Arc<BTreeMap<K, Arc<str>>>;
 /// A snapshot of the rules.
 #[derive(Debug, Clone, Default)]
 pub struct Rules {
-    pub banned_pubkeys: Entries<PublicKey>,
-    pub allowed_pubkeys: Entries<PublicKey>,
     pub banned_events: Entries<EventId>,
     pub allowed_events: Entries<EventId>,
     pub allowed_kinds: Entries<u16>,
     pub disallowed_kinds: Entries<u16>,
-    pub blocked_ips: Entries<Network>,
     pub banned_peers: Entries<PeerId>,
     pub relay: Entries<String>,
 }
@@ -142,20 +123,13 @@ impl Rules {
     fn put(&mut self, list: RuleList, item: &str, text: &str) -> Result<(), ChangeError> {
         let text = Arc::from(text);
         let malformed = || ChangeError::Malformed(item.to_owned(), list.name());
-        let key = || PublicKey::parse(item).ok_or_else(malformed);
         let event = || EventId::parse(item).ok_or_else(malformed);
         let kind = || item.parse::<u16>().map_err(|_| malformed());
         match list {
-            RuleList::BannedPubkeys => insert(&mut self.banned_pubkeys, key()?, text),
-            RuleList::AllowedPubkeys => insert(&mut self.allowed_pubkeys, key()?, text),
             RuleList::BannedEvents => insert(&mut self.banned_events, event()?, text),
             RuleList::AllowedEvents => insert(&mut self.allowed_events, event()?, text),
             RuleList::AllowedKinds => insert(&mut self.allowed_kinds, kind()?, text),
             RuleList::DisallowedKinds => insert(&mut self.disallowed_kinds, kind()?, text),
-            RuleList::BlockedIps => {
-                let network = Network::parse(item).ok_or_else(malformed)?;
-                insert(&mut self.blocked_ips, network, text)
-            }
             RuleList::BannedPeers => {
                 insert(&mut self.banned_peers, PeerId::parse(item).ok_or_else(malformed)?, text)
             }
@@ -165,40 +139,13 @@ impl Rules {
 
     fn take(&mut self, list: RuleList, item: &str) {
         match list {
-            RuleList::BannedPubkeys => remove(&mut self.banned_pubkeys, PublicKey::parse(item)),
-            RuleList::AllowedPubkeys => remove(&mut self.allowed_pubkeys, PublicKey::parse(item)),
             RuleList::BannedEvents => remove(&mut self.banned_events, EventId::parse(item)),
             RuleList::AllowedEvents => remove(&mut self.allowed_events, EventId::parse(item)),
             RuleList::AllowedKinds => remove(&mut self.allowed_kinds, item.parse().ok()),
             RuleList::DisallowedKinds => remove(&mut self.disallowed_kinds, item.parse().ok()),
-            RuleList::BlockedIps => remove(&mut self.blocked_ips, Network::parse(item)),
             RuleList::BannedPeers => remove(&mut self.banned_peers, PeerId::parse(item)),
             RuleList::Relay => remove(&mut self.relay, Some(item.to_owned())),
         }
-    }
-
-    /// Why the event is refused whatever its origin, or `None`. Requests to vanish are accepted even from
-    /// banned authors, because they remove more from the store than they add (NIP-62).
-    pub fn refusal(&self, event: &Event) -> Option<Reason> {
-        if self.banned_events.contains_key(&event.id) {
-            return Some(Reason::blocked("this event is banned"));
-        }
-        if event.kind == kinds::VANISH || self.allowed_events.contains_key(&event.id) {
-            return None;
-        }
-        if self.banned_pubkeys.contains_key(&event.pubkey) {
-            return Some(Reason::blocked("the author is banned"));
-        }
-        let listed = self.allowed_kinds.is_empty() || self.allowed_kinds.contains_key(&event.kind);
-        if !listed || self.disallowed_kinds.contains_key(&event.kind) {
-            return Some(Reason::blocked(format!("kind {} is not accepted", event.kind)));
-        }
-        None
-    }
-
-    pub fn blocks(&self, address: IpAddr) -> bool {
-        !self.blocked_ips.is_empty()
-            && Network::around(address).any(|network| self.blocked_ips.contains_key(&network))
     }
 }
 
@@ -228,12 +175,7 @@ pub struct Moderation {
     /// Serializes changes.
     turn: tokio::sync::Mutex<()>,
     changes: AtomicU64,
-    lifted: watch::Sender<()>,
-    saved: watch::Sender<()>,
-    /// `access.pubkeys`.
-    configured_keys: BTreeSet<PublicKey>,
-    /// They are told of all listed keys.
-    budgets: Budgets,
+    rights: Rights,
 }
 
 impl Moderation {
@@ -241,7 +183,7 @@ impl Moderation {
     ///
     /// # Errors
     /// When the store cannot be read.
-    pub async fn load(store: Box<dyn ModerationStore>) -> Result<Self, StoreError> {
+    pub async fn load(store: Box<dyn ModerationStore>, rights: Rights) -> Result<Self, StoreError> {
         let mut rules = Rules::default();
         for (list, item, text) in store.load().await? {
             let known = RuleList::named(&list).map(|list| rules.put(list, &item, &text));
@@ -249,22 +191,16 @@ impl Moderation {
                 tracing::warn!(list, "skipping an invalid entry of the table moderation");
             }
         }
-        Ok(Self { rules: ArcSwap::from_pointee(rules), store: Some(store), ..Self::default() })
+        Ok(Self {
+            rules: ArcSwap::from_pointee(rules),
+            store: Some(store),
+            rights,
+            ..Self::default()
+        })
     }
 
-    /// Tells the budgets from now on which keys are listed: these and the allowed ones, unless they are banned.
-    pub fn with_listed_keys(self, configured_keys: &[PublicKey], budgets: Budgets) -> Self {
-        let configured_keys = configured_keys.iter().copied().collect();
-        let moderation = Self { configured_keys, budgets, ..self };
-        moderation.update_listed_keys();
-        moderation
-    }
-
-    fn update_listed_keys(&self) {
-        let rules = self.rules.load();
-        let keys = self.configured_keys.iter().chain(rules.allowed_pubkeys.keys());
-        let listed = keys.filter(|key| !rules.banned_pubkeys.contains_key(key));
-        self.budgets.authors().set_listed(listed.copied().collect());
+    pub const fn rights(&self) -> &Rights {
+        &self.rights
     }
 
     /// A snapshot of the current rules.
@@ -274,22 +210,33 @@ impl Moderation {
 
     /// Number of changes since the start.
     pub fn changes(&self) -> u64 {
-        self.changes.load(Ordering::Acquire)
-    }
-
-    /// Reports every later change, once it is saved.
-    pub fn saved_changes(&self) -> watch::Receiver<()> {
-        self.saved.subscribe()
+        self.changes.load(Ordering::Acquire) + self.rights.snapshot().ban_changes()
     }
 
     /// Changes when a ban may have been lifted. [`crate::UpstreamStore::lifted_bans`] then has it.
     pub fn lifted(&self) -> watch::Receiver<()> {
-        self.lifted.subscribe()
+        self.rights.lifted_bans().subscribe()
     }
 
-    /// See [`Rules::refusal`].
+    /// Why the event is refused whatever its origin, or `None`. Requests to vanish are accepted even from
+    /// banned authors, because they remove more from the store than they add (NIP-62).
     pub fn refusal(&self, event: &Event) -> Option<Reason> {
-        self.rules.load().refusal(event)
+        let rules = self.rules.load();
+        if rules.banned_events.contains_key(&event.id) {
+            return Some(Reason::blocked("this event is banned"));
+        }
+        if event.kind == kinds::VANISH || rules.allowed_events.contains_key(&event.id) {
+            return None;
+        }
+        if self.rights.snapshot().is_banned(Ban::Key(event.pubkey)) {
+            return Some(Reason::blocked("the author is banned"));
+        }
+        let listed =
+            rules.allowed_kinds.is_empty() || rules.allowed_kinds.contains_key(&event.kind);
+        if !listed || rules.disallowed_kinds.contains_key(&event.kind) {
+            return Some(Reason::blocked(format!("kind {} is not accepted", event.kind)));
+        }
+        None
     }
 
     /// Whether this event is banned by its id.
@@ -300,11 +247,6 @@ impl Moderation {
     /// Whether this peer is neither dialed nor accepted.
     pub fn bans_peer(&self, peer: &PeerId) -> bool {
         self.rules.load().banned_peers.contains_key(peer)
-    }
-
-    /// Whether connections from this address are refused.
-    pub fn blocks(&self, address: IpAddr) -> bool {
-        self.rules.load().blocks(address)
     }
 
     /// Saves a change and applies it.
@@ -320,7 +262,7 @@ impl Moderation {
         for (list, item, text) in &change.put {
             rules.put(*list, item, text)?;
         }
-        let lifts_ban = change.take.iter().any(|(list, _)| list.bans_events());
+        let lifts_ban = change.take.iter().any(|(list, _)| *list == RuleList::BannedEvents);
         // Apply the new rules before saving. Otherwise events that the old rules still refuse could be
         // recorded as banned after the store has deleted the records of a lifted ban.
         let before = self.rules.swap(Arc::new(rules));
@@ -332,10 +274,8 @@ impl Moderation {
             self.changes.fetch_add(1, Ordering::AcqRel);
             return Err(error.into());
         }
-        self.update_listed_keys();
-        self.saved.send_replace(());
         if lifts_ban {
-            self.lifted.send_replace(());
+            self.rights.lifted_bans().send_replace(());
         }
         Ok(())
     }
@@ -363,16 +303,16 @@ mod tests {
         let vanish = author.sign(1, 62, &[&["relay", "ALL_RELAYS"]], "");
         assert_eq!(moderation.refusal(&note), None);
 
-        moderation.change(put(RuleList::BannedPubkeys, author.pubkey())).await.unwrap();
+        moderation.change(put(RuleList::DisallowedKinds, 1)).await.unwrap();
         assert!(moderation.refusal(&note).unwrap().to_string().starts_with("blocked: "));
         assert_eq!(moderation.refusal(&vanish), None);
-        assert_eq!(moderation.refusal(&Author::new(2).sign(1, 1, &[], "")), None);
+        assert_eq!(moderation.refusal(&author.sign(1, 7, &[], "")), None);
         moderation.change(put(RuleList::AllowedEvents, note.id)).await.unwrap();
         assert_eq!(moderation.refusal(&note), None);
         moderation.change(put(RuleList::BannedEvents, note.id)).await.unwrap();
         assert!(moderation.refusal(&note).is_some());
         moderation.change(take(RuleList::BannedEvents, note.id)).await.unwrap();
-        moderation.change(take(RuleList::BannedPubkeys, author.pubkey())).await.unwrap();
+        moderation.change(take(RuleList::DisallowedKinds, 1)).await.unwrap();
 
         moderation.change(put(RuleList::AllowedKinds, 7)).await.unwrap();
         let other = author.sign(2, 1, &[], "");
@@ -384,18 +324,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_are_blocked_singly_and_by_network() {
-        let moderation = Moderation::default();
-        let blocks = |text: &str| moderation.blocks(text.parse().unwrap());
-        moderation.change(put(RuleList::BlockedIps, "203.0.113.7")).await.unwrap();
-        moderation.change(put(RuleList::BlockedIps, "2001:db8:1:2::/64")).await.unwrap();
-        assert!(blocks("203.0.113.7") && blocks("::ffff:203.0.113.7") && !blocks("203.0.113.8"));
-        assert!(blocks("2001:db8:1:2::9") && !blocks("2001:db8:1:3::9"));
-        moderation.change(take(RuleList::BlockedIps, "203.0.113.7")).await.unwrap();
-        assert!(!blocks("203.0.113.7"));
-    }
-
-    #[tokio::test]
     async fn changes_are_atomic() {
         let moderation = Moderation::default();
         let mut change = put(RuleList::AllowedKinds, 1);
@@ -403,14 +331,11 @@ mod tests {
         assert!(matches!(moderation.change(change).await, Err(ChangeError::Malformed(..))));
         assert!(moderation.rules().allowed_kinds.is_empty());
 
-        let full: BTreeMap<Network, Arc<str>> = (0..MAX_ENTRIES as u32)
-            .map(|n| (Network::host(std::net::Ipv4Addr::from(n).into()), Arc::from("")))
-            .collect();
-        let rules = Rules { blocked_ips: Arc::new(full), ..Rules::default() };
-        moderation.rules.store(Arc::new(rules));
-        let one_more = moderation.change(put(RuleList::BlockedIps, "203.0.113.7")).await;
+        let full = (0..MAX_ENTRIES).map(|n| (n.to_string(), Arc::from(""))).collect();
+        moderation.rules.store(Arc::new(Rules { relay: Arc::new(full), ..Rules::default() }));
+        let one_more = moderation.change(put(RuleList::Relay, "new")).await;
         assert!(matches!(one_more, Err(ChangeError::Full)));
-        moderation.change(put(RuleList::BlockedIps, "0.0.0.1")).await.unwrap();
+        moderation.change(put(RuleList::Relay, "1")).await.unwrap();
     }
 
     #[test]

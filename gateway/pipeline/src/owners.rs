@@ -6,21 +6,20 @@ use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::{Origin, Outcome, Remark};
 
 /// How far from now the `created_at` of an event may be that a user has just written, in seconds.
 pub const MAX_FRESH_AGE_S: u64 = 600;
 
-/// The current owners. Cheap to clone; all clones share one set.
+/// The keys whose events count as the gateway's own, as [`crate::rights`] sets them. All clones share one set.
 #[derive(Debug, Clone, Default)]
 pub struct Owners(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     keys: ArcSwap<BTreeSet<PublicKey>>,
-    changed: watch::Sender<()>,
     /// Gift wraps that clients have received, until the store has recorded that.
     fetched: Mutex<BTreeSet<EventId>>,
     has_fetched: Notify,
@@ -66,12 +65,6 @@ impl Owners {
 
     pub fn set(&self, keys: BTreeSet<PublicKey>) {
         self.0.keys.store(Arc::new(keys));
-        self.0.changed.send_replace(());
-    }
-
-    /// Reports every later change.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.0.changed.subscribe()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The private topics of this gateway, and the keys and web sites that may use each.
+//! The private topics of this gateway, and the state of each. [`crate::rights`] says who may use them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,9 +7,12 @@ use std::{
 
 use arc_swap::ArcSwap;
 use nostr_gateway_protocol::{PublicKey, TopicName, room::RoomId};
-use tokio::sync::watch;
+use parking_lot::Mutex;
 
-use super::{Origin, PeerId, WayOut, WriterId};
+use super::{
+    Origin, PeerId, WayOut,
+    rights::{AccessConfig, Right, Rights, TopicFacts},
+};
 
 /// Cheap to clone; all clones share one list.
 #[derive(Clone, Default, Debug)]
@@ -17,28 +20,14 @@ pub struct PrivateTopics(Arc<Shared>);
 
 #[derive(Default, Debug)]
 struct Shared {
-    list: ArcSwap<List>,
-    changed: watch::Sender<()>,
+    topics: ArcSwap<BTreeMap<TopicName, PrivateTopic>>,
+    /// Serializes changes.
+    changing: Mutex<()>,
+    rights: Rights,
 }
 
 #[derive(Clone, Default, Debug)]
-pub(super) struct List {
-    pub topics: BTreeMap<TopicName, PrivateTopic>,
-    /// Owners whose phones read nothing until the operator confirms them.
-    unconfirmed_owners: BTreeSet<PublicKey>,
-    /// Number of changes, to detect outdated viewers.
-    pub version: u64,
-}
-
-#[derive(Clone, Default, Debug)]
-pub(super) struct PrivateTopic {
-    readers: BTreeSet<PublicKey>,
-    /// Readers that need no other access to this gateway.
-    guests: BTreeSet<PublicKey>,
-    /// Origins of web pages on this machine.
-    sites: BTreeSet<String>,
-    /// The npubs and origins among these that read nothing until the operator confirms them.
-    unconfirmed: BTreeSet<String>,
+struct PrivateTopic {
     /// Its members serve one relay. Every client may read it.
     is_for_replicas: bool,
     /// False if it was left, or is only in the configuration.
@@ -46,7 +35,7 @@ pub(super) struct PrivateTopic {
     progress: TopicProgress,
     /// The former members that are known as removed.
     removed: BTreeSet<PeerId>,
-    pub room: Option<Arc<Room>>,
+    room: Option<Arc<Room>>,
 }
 
 /// A joined private topic as a group (NIP-29).
@@ -57,25 +46,6 @@ pub struct Room {
     pub joined_at: u64,
     /// The writers of all members, and the guests and readers that the others report. It grants nothing.
     pub people: BTreeSet<PublicKey>,
-}
-
-/// A right to read private topics from outside: that of a guest, a reader, a web site or an owner's phone.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ReadRight {
-    /// `None` for an owner, who reads all topics.
-    pub topic: Option<TopicName>,
-    /// An npub, or the origin of a web site.
-    pub holder: String,
-}
-
-impl ReadRight {
-    pub fn of_owner(key: &PublicKey) -> Self {
-        Self { topic: None, holder: key.npub() }
-    }
-
-    pub fn in_topic(topic: &TopicName, holder: impl Into<String>) -> Self {
-        Self { topic: Some(topic.clone()), holder: holder.into() }
-    }
 }
 
 /// How far a private topic is in step with its members.
@@ -89,34 +59,29 @@ pub struct TopicProgress {
     pub is_unconfirmed: bool,
 }
 
-impl PrivateTopic {
-    /// Whether an untrusted client with these keys, or on this web site, may use the topic.
-    pub fn admits(&self, keys: &BTreeSet<PublicKey>, site: Option<&str>) -> bool {
-        self.is_for_replicas
-            || keys.iter().any(|key| self.is_reader(key) && self.is_confirmed(key))
-            || site
-                .is_some_and(|site| self.sites.contains(site) && !self.unconfirmed.contains(site))
-    }
-
-    fn is_reader(&self, key: &PublicKey) -> bool {
-        self.readers.contains(key) || self.guests.contains(key)
-    }
-
-    fn is_confirmed(&self, key: &PublicKey) -> bool {
-        self.unconfirmed.is_empty() || !self.unconfirmed.contains(&key.npub())
-    }
-}
-
 impl PrivateTopics {
+    /// Topics with their readers, and no other rights.
     pub fn new(
         topics: impl IntoIterator<Item = (TopicName, impl IntoIterator<Item = PublicKey>)>,
     ) -> Self {
-        let private = Self::default();
-        for (name, readers) in topics {
-            let readers: BTreeSet<_> = readers.into_iter().collect();
-            private.change(&name, |topic| topic.readers.clone_from(&readers));
+        let mut names = Vec::new();
+        let mut readers = Vec::new();
+        for (name, keys) in topics {
+            readers.extend(keys.into_iter().map(|key| Right::Reader(name.clone(), key)));
+            names.push(name);
         }
+        Self::with_rights(Rights::new(AccessConfig::default(), readers), names)
+    }
+
+    /// `rights` follow all changes of the topics.
+    pub fn with_rights(rights: Rights, names: impl IntoIterator<Item = TopicName>) -> Self {
+        let private = Self(Arc::new(Shared { rights, ..Shared::default() }));
+        names.into_iter().for_each(|name| private.insert(&name));
         private
+    }
+
+    pub fn rights(&self) -> &Rights {
+        &self.0.rights
     }
 
     /// Marks the topics whose members serve one relay.
@@ -154,7 +119,7 @@ impl PrivateTopics {
     }
 
     pub fn room(&self, name: &TopicName) -> Option<Arc<Room>> {
-        self.list().topics.get(name)?.room.clone()
+        self.list().get(name)?.room.clone()
     }
 
     pub fn set_progress(&self, name: &TopicName, progress: TopicProgress) {
@@ -190,38 +155,24 @@ impl PrivateTopics {
 
     /// Why nothing is sent in a topic.
     pub fn pause(&self, name: &TopicName) -> Option<&'static str> {
-        self.list().topics.get(name)?.progress.pause
+        self.list().get(name)?.progress.pause
     }
 
     /// Whether an unknown event may be a private one that a restored topic still lacks.
     pub fn is_catching_up(&self) -> bool {
-        self.list().topics.values().any(|topic| topic.progress.is_catching_up)
+        self.list().values().any(|topic| topic.progress.is_catching_up)
     }
 
     /// The restored topics that still lack their history.
     pub fn catching_up(&self) -> Vec<TopicName> {
         let list = self.list();
-        let topics = list.topics.iter().filter(|(_, topic)| topic.progress.is_catching_up);
+        let topics = list.iter().filter(|(_, topic)| topic.progress.is_catching_up);
         topics.map(|(name, _)| name.clone()).collect()
-    }
-
-    pub fn guests(&self, name: &TopicName) -> BTreeSet<PublicKey> {
-        self.list().topics.get(name).map(|topic| topic.guests.clone()).unwrap_or_default()
-    }
-
-    /// The keys that the configuration lists for a topic.
-    pub fn readers(&self, name: &TopicName) -> BTreeSet<PublicKey> {
-        self.list().topics.get(name).map(|topic| topic.readers.clone()).unwrap_or_default()
     }
 
     /// All private topics, also those that were left.
     pub fn names(&self) -> Vec<TopicName> {
-        self.list().topics.keys().cloned().collect()
-    }
-
-    /// Whether this key is a guest of the topic, and does not wait for a confirmation.
-    pub fn is_guest(&self, name: &TopicName, key: &PublicKey) -> bool {
-        self.has(name, |topic| topic.guests.contains(key) && topic.is_confirmed(key))
+        self.list().keys().cloned().collect()
     }
 
     /// Whether a member or guest has written an event that is in these topics. Replicas take the events of all
@@ -237,92 +188,8 @@ impl PrivateTopics {
         has_access && topics.iter().all(|topic| self.way_out(topic) == WayOut::PrivateTopic)
     }
 
-    /// Whether the author of a stored event, or the web site that wrote it, may use the topic.
-    pub(super) fn admits_writer(
-        &self,
-        name: &TopicName,
-        author: PublicKey,
-        writer: Option<WriterId>,
-    ) -> bool {
-        self.has(name, |topic| {
-            let site = topic.sites.iter().find(|site| Some(WriterId::of(site)) == writer);
-            topic.admits(&[author].into(), site.map(String::as_str))
-        })
-    }
-
-    /// Replaces the rights that wait for a confirmation.
-    pub fn set_unconfirmed(&self, rights: &BTreeSet<ReadRight>) {
-        self.change_list(|list| {
-            list.unconfirmed_owners.clear();
-            list.topics.values_mut().for_each(|topic| topic.unconfirmed.clear());
-            for ReadRight { topic, holder } in rights {
-                match topic {
-                    Some(name) => {
-                        if let Some(topic) = list.topics.get_mut(name) {
-                            topic.unconfirmed.insert(holder.clone());
-                        }
-                    }
-                    None => list.unconfirmed_owners.extend(PublicKey::from_text(holder)),
-                }
-            }
-        });
-    }
-
-    /// Whether an owner's phone must wait for a confirmation.
-    pub fn is_unconfirmed_owner(&self, key: &PublicKey) -> bool {
-        self.list().unconfirmed_owners.contains(key)
-    }
-
-    /// Lets a web site, or the guest with this npub, use a topic, or ends that. Returns whether this changed anything.
-    pub fn set_site(&self, name: &TopicName, site: &str, is_allowed: bool) -> bool {
-        if let Some(key) = PublicKey::from_text(site) {
-            let changes = self.has(name, |topic| topic.guests.contains(&key) != is_allowed);
-            if changes {
-                self.change(name, |topic| {
-                    _ = if is_allowed {
-                        topic.guests.insert(key)
-                    } else {
-                        topic.guests.remove(&key)
-                    }
-                });
-            }
-            return changes;
-        }
-        let changes = self.has(name, |topic| topic.sites.contains(site) != is_allowed);
-        if changes {
-            self.change(name, |topic| {
-                topic.sites.retain(|other| other != site);
-                topic.sites.extend(is_allowed.then(|| site.to_owned()));
-            });
-        }
-        changes
-    }
-
-    /// Each topic with each web site that may use it.
-    pub fn sites(&self) -> Vec<(TopicName, String)> {
-        let list = self.list();
-        let each = list.topics.iter().flat_map(|(name, topic)| {
-            topic.sites.iter().map(move |site| (name.clone(), site.clone()))
-        });
-        each.collect()
-    }
-
-    /// The topics that this web site may use; without one, those that any may use.
-    pub fn allowing_site(&self, site: Option<&str>) -> BTreeSet<TopicName> {
-        let allows = |topic: &PrivateTopic| {
-            let mut confirmed = topic.sites.difference(&topic.unconfirmed);
-            confirmed.any(|allowed| site.is_none_or(|site| site == allowed))
-        };
-        let list = self.list();
-        list.topics
-            .iter()
-            .filter(|(_, topic)| allows(topic))
-            .map(|(name, _)| name.clone())
-            .collect()
-    }
-
     pub fn is_empty(&self) -> bool {
-        self.list().topics.is_empty()
+        self.list().is_empty()
     }
 
     pub fn contains(&self, name: &TopicName) -> bool {
@@ -335,23 +202,11 @@ impl PrivateTopics {
 
     /// The way out that a topic is.
     pub fn way_out(&self, name: &TopicName) -> WayOut {
-        match self.0.list.load().topics.get(name) {
+        match self.list().get(name) {
             None => WayOut::PublicTopic,
             Some(topic) if topic.is_for_replicas => WayOut::Replicas,
             Some(_) => WayOut::PrivateTopic,
         }
-    }
-
-    /// Whether any key may read the topic, in addition to trusted local connections.
-    pub fn has_readers(&self, name: &TopicName) -> bool {
-        self.has(name, |topic| {
-            topic.is_for_replicas || !topic.readers.is_empty() || !topic.guests.is_empty()
-        })
-    }
-
-    /// Whether the key is a reader of any private topic.
-    pub fn is_reader(&self, key: &PublicKey) -> bool {
-        self.list().topics.values().any(|topic| topic.is_reader(key))
     }
 
     /// Whether an event in these topics is in private topics only.
@@ -359,30 +214,24 @@ impl PrivateTopics {
         !topics.is_empty() && topics.iter().all(|topic| self.contains(topic))
     }
 
-    pub(super) fn list(&self) -> arc_swap::Guard<Arc<List>> {
-        self.0.list.load()
-    }
-
-    /// Reports every later change.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.0.changed.subscribe()
+    fn list(&self) -> arc_swap::Guard<Arc<BTreeMap<TopicName, PrivateTopic>>> {
+        self.0.topics.load()
     }
 
     fn has(&self, name: &TopicName, holds: impl FnOnce(&PrivateTopic) -> bool) -> bool {
-        self.0.list.load().topics.get(name).is_some_and(holds)
+        self.list().get(name).is_some_and(holds)
     }
 
-    fn change(&self, name: &TopicName, change: impl Fn(&mut PrivateTopic)) {
-        self.change_list(|list| change(list.topics.entry(name.clone()).or_default()));
-    }
+    fn change(&self, name: &TopicName, change: impl FnOnce(&mut PrivateTopic)) {
+        let _changing = self.0.changing.lock();
+        let mut topics = BTreeMap::clone(&self.list());
+        change(topics.entry(name.clone()).or_default());
 
-    fn change_list(&self, change: impl Fn(&mut List)) {
-        self.0.list.rcu(|list| {
-            let mut list = List::clone(list);
-            change(&mut list);
-            list.version += 1;
-            list
-        });
-        self.0.changed.send_replace(());
+        let facts = BTreeMap::from_iter(topics.iter().map(|(name, topic)| {
+            let room = topic.room.as_ref().map(|room| room.id);
+            (name.clone(), TopicFacts { is_for_replicas: topic.is_for_replicas, room })
+        }));
+        self.0.topics.store(Arc::new(topics));
+        self.0.rights.set_topics(facts);
     }
 }

@@ -1,19 +1,16 @@
 //! Read access: which audiences a connection, a relay, a plugin or the operator belongs to.
 
-mod shared;
-
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
 
 use nostr_gateway_protocol::{
-    Event, Filter, OwnUrls, PublicKey, TopicName, kinds,
+    Event, Filter, OwnUrls, Prefix, PublicKey, Reason, TopicName, kinds,
     room::{self, RoomId},
 };
 
 use super::{
     Audience, LocalReason, Placement, Previous, PrivateTopics, QueryClient, Reach, Scope, WriterId,
+    rights::{self, Action, Client, Permissions},
 };
-
-pub use shared::SharedViewer;
 
 /// What kind of reader a viewer is.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
@@ -31,6 +28,13 @@ pub enum Role {
     Relay { gets_local: bool },
 }
 
+impl Role {
+    /// Whether it acts for the user of this machine.
+    pub const fn is_trusted(self) -> bool {
+        matches!(self, Self::Operator | Self::Program)
+    }
+}
+
 /// A client, as its request shows it.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -39,7 +43,7 @@ pub struct Identity {
     pub writer: Option<WriterId>,
     /// The origin of an untrusted web page on this machine. Other machines can claim any origin.
     pub site: Option<Arc<str>>,
-    /// It may be anyone on another machine, so it reads drafts and wallets only as their author.
+    /// It reads drafts and wallets only as their author. [`rights::decide`] sets this.
     pub is_visitor: bool,
 }
 
@@ -49,23 +53,12 @@ impl From<Role> for Identity {
     }
 }
 
-/// A snapshot of read access. Authenticating creates a new one, and so does a change of the private topics.
+/// What a reader may do at one moment. Only [`rights::decide`] gives it keys and private topics.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
 pub struct Viewer {
-    identity: Identity,
+    client: Arc<Client>,
     keys: BTreeSet<PublicKey>,
-    /// The private topics that it may use, and the others.
-    topics: BTreeSet<TopicName>,
-    denied: BTreeSet<TopicName>,
-    /// The rooms of the topics that it may use.
-    rooms: Vec<(TopicName, RoomId)>,
-    /// The version of the topic list that this is based on.
-    version: u64,
-    /// The client whose queries these are; `None` for the gateway itself.
-    client: Option<QueryClient>,
-    /// URLs that name this relay only for this connection, such as a published port of a container.
-    urls: OwnUrls,
-    headers: Option<Arc<ClientHeaders>>,
+    permissions: Permissions,
     /// For queries of the gateway itself, whose results no client or relay gets.
     sees_hidden: bool,
     is_outsider: bool,
@@ -103,26 +96,70 @@ pub enum Relation {
 impl From<Role> for Viewer {
     /// A viewer without keys and private topics.
     fn from(role: Role) -> Self {
-        Self { identity: role.into(), ..Self::default() }
+        let reads_isolated = role.is_trusted();
+        let permissions =
+            Permissions { identity: role.into(), reads_isolated, ..Permissions::default() };
+        Self { permissions, ..Self::default() }
     }
 }
 
 impl Viewer {
-    /// A viewer with these authenticated keys (NIP-42).
+    /// Reads like a client on this machine with these keys, but is not subject to the access rules.
     pub fn new(
         identity: impl Into<Identity>,
         keys: BTreeSet<PublicKey>,
         private: &PrivateTopics,
     ) -> Self {
-        Self { identity: identity.into(), keys, ..Self::default() }.among(private)
+        let client = Client { identity: identity.into(), ..Client::default() };
+        rights::decide(&private.rights().snapshot(), Arc::new(client), keys)
     }
 
-    pub fn with_headers(self, headers: ClientHeaders) -> Self {
-        Self { headers: Some(Arc::new(headers)), ..self }
+    pub(crate) const fn decided(
+        client: Arc<Client>,
+        keys: BTreeSet<PublicKey>,
+        permissions: Permissions,
+    ) -> Self {
+        Self {
+            client,
+            keys,
+            permissions,
+            sees_hidden: false,
+            is_outsider: false,
+            was_local_user: None,
+        }
     }
 
-    pub const fn headers(&self) -> Option<&Arc<ClientHeaders>> {
-        self.headers.as_ref()
+    pub(crate) const fn permissions(&self) -> &Permissions {
+        &self.permissions
+    }
+
+    pub fn with_headers(mut self, headers: ClientHeaders) -> Self {
+        Arc::make_mut(&mut self.client).headers = Some(Arc::new(headers));
+        self
+    }
+
+    pub fn headers(&self) -> Option<&Arc<ClientHeaders>> {
+        self.client.headers.as_ref()
+    }
+
+    /// False on the port for phones, until an owner or a guest has authenticated.
+    pub const fn is_served(&self) -> bool {
+        self.permissions.is_served
+    }
+
+    /// Why the access rules do not let it do this at its URL, with the prefix that NIP-42 asks for.
+    pub fn refusal(&self, action: Action) -> Option<Reason> {
+        let (is_allowed, verb) = match action {
+            Action::Read => (self.permissions.may_read, "read"),
+            Action::Write => (self.permissions.may_write, "write"),
+        };
+        if is_allowed {
+            None
+        } else if self.keys.is_empty() {
+            Some(Reason::new(Prefix::AuthRequired, format!("authentication is required to {verb}")))
+        } else {
+            Some(Reason::restricted(format!("none of your keys is allowed to {verb}")))
+        }
     }
 
     /// Sets [`Self::sees_hidden`].
@@ -132,32 +169,18 @@ impl Viewer {
 
     /// Whether it gets events that plugins or the operator have hidden.
     pub fn sees_hidden(&self) -> bool {
-        self.sees_hidden || self.identity.role == Role::Operator
+        self.sees_hidden || self.role() == Role::Operator
     }
 
-    /// Works out which of the private topics it may use.
-    fn among(mut self, private: &PrivateTopics) -> Self {
-        let list = private.list();
-        (self.topics, self.denied, self.version) = (BTreeSet::new(), BTreeSet::new(), list.version);
-        self.rooms.clear();
-        for (name, topic) in &list.topics {
-            let may_use = match self.identity.role {
-                Role::Operator | Role::Program => true,
-                Role::Page | Role::Remote => topic.admits(&self.keys, self.site()),
-                Role::Relay { .. } => false,
-            };
-            if may_use { &mut self.topics } else { &mut self.denied }.insert(name.clone());
-            if may_use && let Some(room) = &topic.room {
-                self.rooms.push((name.clone(), room.id));
-            }
-        }
-        self
+    /// The rooms of the topics that it may use.
+    fn rooms(&self) -> impl Iterator<Item = &(TopicName, RoomId)> {
+        self.permissions.rooms.iter().filter(|(name, _)| self.may_read_topic(name))
     }
 
     /// The topic whose room has this id, if it may use that.
     pub fn topic_of_room(&self, id: &str) -> Option<&TopicName> {
         let id = RoomId::parse(id)?;
-        self.rooms.iter().find(|(_, own)| *own == id).map(|(name, _)| name)
+        self.rooms().find(|(_, own)| *own == id).map(|(name, _)| name)
     }
 
     /// The topic of one of its rooms that this event describes or would change. Only the gateway may do that, so
@@ -166,7 +189,7 @@ impl Viewer {
         if !room::is_management(event.kind) || self.sees_hidden() {
             return None;
         }
-        self.rooms.iter().find(|(_, id)| id.is_managed_by(event)).map(|(name, _)| name)
+        self.rooms().find(|(_, id)| id.is_managed_by(event)).map(|(name, _)| name)
     }
 
     /// Whether the viewer may read an event of this kind and audience. Queries, counts, search,
@@ -180,7 +203,7 @@ impl Viewer {
         audience: Audience,
         mut is: impl FnMut(Relation) -> Result<bool, E>,
     ) -> Result<bool, E> {
-        let is_restricted = match (self.identity.role, audience) {
+        let is_restricted = match (self.role(), audience) {
             (Role::Operator, _)
             | (_, Audience::Public)
             | (Role::Relay { .. }, Audience::Local(LocalReason::Mirrored)) => return Ok(true),
@@ -196,7 +219,8 @@ impl Viewer {
         };
         let is_in_audience = match audience {
             Audience::Isolated | Audience::Local(LocalReason::Waiting) => {
-                self.is_trusted() || is(Relation::Writer)?
+                self.permissions.reads_isolated
+                    || self.permissions.reads_own_isolated && is(Relation::Writer)?
             }
             Audience::Public | Audience::Local(_) => true,
             Audience::Private => is(Relation::TopicReader)?,
@@ -240,7 +264,9 @@ impl Viewer {
         topics: &[TopicName],
     ) -> bool {
         let is_new = match (scope, &reach.previous) {
-            (Scope::Topic(name), _) => topics.contains(name) && !self.denied.contains(name),
+            (Scope::Topic(name), _) => {
+                topics.contains(name) && !self.permissions.denied.contains(name)
+            }
             (Scope::All, Previous::None) => true,
             (Scope::All, Previous::Private(before)) => {
                 let earlier = Placement::private(before.clone());
@@ -253,12 +279,12 @@ impl Viewer {
     }
 
     pub const fn role(&self) -> Role {
-        self.identity.role
+        self.permissions.identity.role
     }
 
     /// Whether it acts for the user of this machine.
     pub const fn is_trusted(&self) -> bool {
-        matches!(self.identity.role, Role::Operator | Role::Program)
+        self.role().is_trusted()
     }
 
     /// Whether the authors that it publishes for are users of this machine.
@@ -281,21 +307,21 @@ impl Viewer {
 
     /// See [`Identity::is_visitor`].
     pub const fn is_visitor(&self) -> bool {
-        self.identity.is_visitor
+        self.permissions.identity.is_visitor
     }
 
     /// See [`Identity::writer`].
     pub const fn writer(&self) -> Option<WriterId> {
-        self.identity.writer
+        self.permissions.identity.writer
     }
 
     /// See [`Identity::site`].
     pub fn site(&self) -> Option<&str> {
-        self.identity.site.as_deref()
+        self.permissions.identity.site.as_deref()
     }
 
     pub fn is_writer(&self, writer: Option<WriterId>) -> bool {
-        writer.is_some() && writer == self.identity.writer
+        writer.is_some() && writer == self.permissions.identity.writer
     }
 
     pub fn is_author(&self, event: &Event) -> bool {
@@ -308,16 +334,17 @@ impl Viewer {
     }
 
     /// The client for which the queries are scheduled; `None` for the gateway itself.
-    pub const fn client(&self) -> Option<QueryClient> {
-        self.client
+    pub fn client(&self) -> Option<QueryClient> {
+        self.client.queries
     }
 
     pub fn keys(&self) -> &BTreeSet<PublicKey> {
         &self.keys
     }
 
-    pub const fn urls(&self) -> &OwnUrls {
-        &self.urls
+    /// See [`Client::urls`].
+    pub fn urls(&self) -> &OwnUrls {
+        &self.client.urls
     }
 
     /// For the recipients that a filter names, whether each is one of the viewer's keys.
@@ -332,7 +359,7 @@ impl Viewer {
     /// Whether the viewer may read every direct message that the filter could match.
     pub fn reads_all_messages_in(&self, filter: &Filter) -> bool {
         let recipients = self.recipients(filter);
-        self.identity.role == Role::Operator
+        self.role() == Role::Operator
             || !recipients.is_empty() && !recipients.contains(&false)
             || filter
                 .authors
@@ -350,18 +377,28 @@ impl Viewer {
         !parties.is_empty() && !parties.contains(&true)
     }
 
-    /// Whether the viewer may read this private topic.
+    /// Whether this private topic admits the viewer.
     pub fn may_read_topic(&self, private: &TopicName) -> bool {
-        self.identity.role == Role::Operator || self.topics.contains(private)
+        self.role() == Role::Operator || self.permissions.topics.contains(private)
     }
 
-    /// The private topics that the viewer may read.
+    /// The private topics that admit the viewer.
     pub fn private_topics(&self) -> &BTreeSet<TopicName> {
-        &self.topics
+        &self.permissions.topics
+    }
+
+    /// The private topics whose events it gets at its URL.
+    pub const fn readable_topics(&self) -> &BTreeSet<TopicName> {
+        &self.permissions.readable
+    }
+
+    /// Whether its events may enter this private topic from its URL.
+    pub fn may_write_topic(&self, private: &TopicName) -> bool {
+        self.role() == Role::Operator || self.permissions.writable.contains(private)
     }
 
     fn reads_any(&self, topics: &[TopicName]) -> bool {
-        topics.iter().any(|topic| self.may_read_topic(topic))
+        topics.iter().any(|topic| self.readable_topics().contains(topic))
     }
 }
 
@@ -409,32 +446,5 @@ mod tests {
                 .collect();
             assert_eq!(shown, [expected], "{keys:?}");
         }
-    }
-
-    #[test]
-    fn connections_see_private_topics_created_later() {
-        let [old, new] = ["old", "new"].map(|name| TopicName::new(name).unwrap());
-        let [reader, other] = [PublicKey([1; 32]), PublicKey([2; 32])];
-        let private = PrivateTopics::new([(old.clone(), vec![reader])]);
-        let client = QueryClient::Connection(1);
-        let [trusted, page] = [Role::Program, Role::Page]
-            .map(|role| SharedViewer::new(client, role.into(), &private));
-        let sees = |viewer: &SharedViewer| {
-            [&old, &new].map(|topic| viewer.clone().load_full().may_read_topic(topic))
-        };
-        page.add_key(other);
-        let of_before = trusted.load_full();
-        assert_eq!([sees(&trusted), sees(&page)], [[true, false], [false, false]]);
-        private.insert(&new);
-        assert_eq!([sees(&trusted), sees(&page)], [[true, true], [false, false]]);
-        assert_eq!(page.load().client(), Some(client));
-        assert!(!of_before.may_read_topic(&new), "a snapshot does not change");
-        // The keys are kept, and a new one takes effect.
-        page.add_key(reader);
-        private.insert(&new);
-        private.insert(&old);
-        assert_eq!(sees(&page), [true, false]);
-        assert_eq!([&old, &new].map(|topic| private.has_readers(topic)), [true, false]);
-        assert_eq!(*page.load().keys(), BTreeSet::from([reader, other]));
     }
 }

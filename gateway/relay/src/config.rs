@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
+pub use nostr_gateway_pipeline::rights::{AccessConfig, AccessRule};
 use nostr_gateway_pipeline::{section, settings::checks, viewer::ClientHeaders};
 use nostr_gateway_protocol::{Network, PublicKey};
 use serde::{Deserialize, Serialize};
@@ -156,46 +157,6 @@ section! {
         /// PEM file with additional CA certificates for your own ACME server; empty for none.
         acme_ca_file: PathBuf = PathBuf::new(), Text(checks::any);
     }
-}
-
-section! {
-    /// Who may use the relay. This must be set if other machines can connect.
-    AccessConfig ["access"] {
-        /// Who may subscribe, count and synchronize. `"open"`: all. `"authenticated"`: those who
-        /// authenticate with any key (NIP-42). `"list"`: with a key in `pubkeys`, or one that an admin has
-        /// allowed. Empty is the same as `"open"`, but only allowed while no other machine can connect.
-        read: AccessRule = AccessRule::Unstated, Text(checks::word::<AccessRule>);
-        /// Who may publish: `"open"`, `"authenticated"`, `"list"` or empty, as for `read`. Requests to vanish
-        /// (NIP-62) are accepted from all.
-        write: AccessRule = AccessRule::Unstated, Text(checks::word::<AccessRule>);
-        /// The public keys that `"list"` admits, as 64 hex digits or `npub1...`.
-        pubkeys: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
-        /// Let programs on other machines read all drafts, wallets and app data, as with `read = "list"`.
-        /// Otherwise only their authenticated author does. For a container that only you can reach.
-        open_drafts: bool = false, Switch;
-        /// With `read = "list"`, programs on other machines read only their own drafts, wallets and app data,
-        /// after authenticating. Otherwise every listed key reads those of all.
-        private_drafts: bool = false, Switch;
-        /// With `write = "list"`, anyone may still send direct messages to owners and listed keys, and answer
-        /// their stored events. These count in the budgets `messages` and `clients`.
-        open_to_replies: bool = false, Switch;
-    }
-}
-
-/// Which clients may read or write.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum AccessRule {
-    /// Not configured: everyone. Only valid while the relay is reachable from this machine alone.
-    #[default]
-    #[serde(rename = "")]
-    Unstated,
-    /// Everyone.
-    Open,
-    /// Clients that authenticated with any key (NIP-42).
-    Authenticated,
-    /// Clients that authenticated with a key on the list (NIP-42).
-    List,
 }
 
 section! {

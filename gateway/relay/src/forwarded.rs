@@ -11,7 +11,9 @@ use hyper::{
     http::uri::Authority,
 };
 use nostr_gateway_pipeline::{
-    ClientApp, Identity, QueryClient, RelayHost, Role, WriterId, sites::is_site,
+    ClientApp, Identity, QueryClient, RelayHost, Role, WriterId,
+    rights::{self, AccessConfig, Listener},
+    sites::is_site,
 };
 use nostr_gateway_protocol::{OwnUrls, is_global};
 use sha2::{Digest, Sha256};
@@ -63,6 +65,12 @@ impl From<IpAddr> for Accepted {
 
 pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
     FORWARDING.iter().any(|name| headers.contains_key(*name))
+}
+
+/// The `Origin` header, if there is exactly one.
+fn only_origin(headers: &HeaderMap) -> Option<&str> {
+    let mut origins = headers.get_all(ORIGIN).iter();
+    origins.next().filter(|_| origins.next().is_none())?.to_str().ok()
 }
 
 /// Whether a `Host` header is loopback, or the address of the connection.
@@ -120,36 +128,42 @@ impl Client {
         Self { address, local, unnamed, is_proxied }
     }
 
-    /// Whether the client may read private topics without authenticating. Local programs may, but web pages
-    /// only if their origin is in `origins`.
+    /// Whether the client is a program on this machine, and not a web page.
     ///
     /// Browsers send `Origin` when they open a websocket (RFC 6455 §4.1), but not with every plain request.
     /// `Sec-Fetch-Site` then shows that the request comes from a page. For browsers without that header,
     /// `Host` must be an IP address or a name of this relay (`own`): any other name that resolves to this
     /// machine is DNS rebinding.
-    pub fn is_trusted(
-        &self,
-        uri: &Uri,
-        headers: &HeaderMap,
-        origins: &[String],
-        own: &OwnUrls,
-    ) -> bool {
-        if !self.local {
+    pub fn is_local_program(&self, uri: &Uri, headers: &HeaderMap, own: &OwnUrls) -> bool {
+        if !self.local || headers.contains_key(ORIGIN) {
             return false;
         }
-        let is_listed = |page: &HeaderValue| origins.iter().any(|origin| page == origin.as_str());
-        if headers.contains_key(ORIGIN) {
-            return headers.get_all(ORIGIN).iter().all(is_listed);
-        }
+
         let by_name = uri.authority().map(|authority| authority.as_str().as_bytes());
         let mut hosts = headers.get_all(HOST).iter().map(|host| host.as_bytes()).chain(by_name);
         headers.get_all(FETCH_SITE).iter().all(|site| site == "none")
             && hosts.all(|host| std::str::from_utf8(host).is_ok_and(|host| own.is_host(host)))
     }
 
-    /// What the client may read. `trusted` is the result of [`Self::is_trusted`].
+    /// What the rights of the client depend on, apart from its URL and its keys.
+    pub fn facts(
+        &self,
+        trusted: bool,
+        headers: &HeaderMap,
+        access: &AccessConfig,
+    ) -> rights::Client {
+        rights::Client {
+            listener: if self.local { Listener::Local } else { Listener::Remote },
+            identity: self.identity(trusted, headers, !access.shares_drafts()),
+            address: Some(self.address),
+            origin: only_origin(headers).map(str::to_owned),
+            ..rights::Client::default()
+        }
+    }
+
+    /// What kind of reader the client is. `trusted` is for local programs and the own page.
     /// With `has_visitors`, clients on other machines read only their own drafts.
-    pub fn identity(&self, trusted: bool, headers: &HeaderMap, has_visitors: bool) -> Identity {
+    fn identity(&self, trusted: bool, headers: &HeaderMap, has_visitors: bool) -> Identity {
         if trusted {
             return Role::Program.into();
         }
@@ -162,15 +176,13 @@ impl Client {
                 WriterId::of(&format!("{}{}", grouped(self.address), origin.unwrap_or_default()))
             });
             let role = if origin.is_some() { Role::Page } else { Role::Remote };
-            return Identity { role, writer, site: None, is_visitor: true };
+            return Identity { writer, ..role.into() };
         }
         if !self.local && !headers.contains_key(ORIGIN) {
             let writer = Some(WriterId::of(&grouped(self.address).to_string()));
             return Identity { writer, ..Role::Remote.into() };
         }
-        let mut origins = headers.get_all(ORIGIN).iter();
-        let only = origins.next().filter(|_| origins.next().is_none());
-        let origin = only.and_then(|origin| origin.to_str().ok()).filter(|origin| is_site(origin));
+        let origin = only_origin(headers).filter(|origin| is_site(origin));
         let site = origin.filter(|_| self.local).map(Into::into);
         Identity { writer: origin.map(WriterId::of), site, ..Role::Page.into() }
     }
@@ -234,7 +246,7 @@ impl Client {
         urls
     }
 
-    /// The client as which its queries are scheduled. `trusted` is the result of [`Self::is_trusted`].
+    /// The client as which its queries are scheduled.
     pub fn for_queries(&self, connection: u64, trusted: bool, headers: &HeaderMap) -> QueryClient {
         if !self.local {
             return QueryClient::Address(grouped(self.address));

@@ -49,7 +49,8 @@ pub trait Homepage: Send + Sync + 'static {
 impl RequestSource {
     /// A relay for other machines has no local page: a tunnel that adds no header makes everyone look local.
     pub(super) fn of(client: &Client, headers: &HeaderMap, relay: &Relay) -> Self {
-        let serves_others = relay.config.urls().next().is_some() || relay.access.demands_auth();
+        let serves_others =
+            relay.config.urls().next().is_some() || relay.rights.snapshot().access().demands_auth();
         match Self::by_headers(client, headers, &relay.config, &relay.own_urls) {
             Self::LocalPage if serves_others => Self::RemotePage,
             source => source,

@@ -3,20 +3,18 @@
 mod document;
 pub(super) mod files;
 pub(super) mod phone;
-mod rights;
+mod requester;
 mod session_task;
 mod tunnels;
 
 use std::{
     borrow::Cow,
     net::IpAddr,
-    pin::pin,
     sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
 use data_encoding::BASE64;
-use futures_util::{FutureExt, future::select_all};
 use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Version,
@@ -29,7 +27,9 @@ use hyper::{
     },
 };
 use nostr_gateway_pipeline::{
-    ClientApp, LocalReason, RelayHost, Scope, SharedViewer, Viewer, viewer::ClientHeaders,
+    ClientApp, LocalReason, RelayHost, Scope, Viewer,
+    rights::{self, CloseCause},
+    viewer::ClientHeaders,
 };
 use nostr_gateway_protocol::{Reason, TopicName};
 use nostr_gateway_sys::tasks::Tasks;
@@ -42,10 +42,10 @@ use super::{
     forwarded::{Accepted, Client},
     homepage::{PAGE_PATH, RequestSource},
     management, not_joined,
-    session::{self, ClientInfo},
+    session::{self, ClientInfo, Closers},
 };
 use document::Variant;
-use rights::RequestRights;
+use requester::Requester;
 use session_task::spawn_session;
 
 pub(super) type Answer = Response<Full<Bytes>>;
@@ -70,17 +70,18 @@ pub(super) async fn answer(
         let source = RequestSource::of(&client, request.headers(), &relay);
         return page.answer(request, source).await;
     }
-    let rights = RequestRights::of(&client, accepted.listener, &request, &relay);
-    let viewer = || Viewer::new(rights.identity.clone(), [].into(), &relay.private);
-    let Some(place) = route(request.uri().path(), viewer, &relay) else {
+    let requester = Requester::of(&client, &request, &relay);
+    let viewer = relay.viewer_without_keys(&requester.facts);
+    let Some(place) = route(request.uri().path(), &viewer, &relay) else {
         return unknown_path();
     };
-    let advice = |name: &TopicName| not_joined(name, &viewer());
+    let advice = |name: &TopicName| not_joined(name, &viewer);
     let mut is_unjoined = false;
     let scope = match place {
         RelayRoute::Health => return health(&relay, HealthCheck::of(request.uri())).await,
         RelayRoute::UnknownTopic(name) => {
-            let may_visit = rights.is_trusted_client && is_upgrade(&request);
+            let may_visit =
+                viewer.is_trusted() && !requester.facts.is_own_page && is_upgrade(&request);
             let requested = if may_visit { name.clone() } else { None };
             match (visit(&relay, requested).await, name) {
                 (Ok(scope), _) => scope,
@@ -112,7 +113,7 @@ pub(super) async fn answer(
     }
     let headers = request.headers();
     if is_upgrade(&request) {
-        let session = SessionRequest { client, rights, scope, is_unjoined };
+        let session = SessionRequest { client, requester, scope, is_unjoined };
         return upgrade(request, session, accepted, relay, permit, tasks);
     }
     let notice = match &scope {
@@ -127,7 +128,7 @@ pub(super) async fn answer(
     };
     let page = relay.page.as_ref().filter(|_| has_token(headers, ACCEPT, "text/html"));
     let mut answer = if document::is_requested(headers) {
-        let shows_room = document::shows_room(&relay, &scope, &client, &viewer());
+        let shows_room = document::shows_room(&relay, &scope, &client, &viewer);
         let variant = Variant { notice, owners_only: false, shows_room };
         document::answer(&relay, &scope, headers, variant)
     } else if let Some(notice) = notice.filter(|_| is_unjoined) {
@@ -158,7 +159,7 @@ fn refusal(
              connections from its address share the limits of one untrusted client"
         );
     }
-    if relay.moderation.blocks(client.address) {
+    if relay.rights.snapshot().blocks(client.address) {
         return Some(blocked(relay));
     }
     if !client.local
@@ -182,7 +183,7 @@ fn to_topic_view(path: &str) -> Answer {
 /// What is known about a client that asks for a websocket.
 struct SessionRequest {
     client: Client,
-    rights: RequestRights,
+    requester: Requester,
     scope: Scope,
     /// The scope is a topic that this gateway has not joined.
     is_unjoined: bool,
@@ -190,7 +191,7 @@ struct SessionRequest {
 
 fn upgrade(
     request: Request<Incoming>,
-    SessionRequest { client, rights, scope, is_unjoined }: SessionRequest,
+    SessionRequest { client, requester, scope, is_unjoined }: SessionRequest,
     Accepted { connection, here, .. }: Accepted,
     relay: Arc<Relay>,
     permit: Arc<OwnedSemaphorePermit>,
@@ -200,10 +201,12 @@ fn upgrade(
         Ok(key) => switching_protocols(key),
         Err(why) => return bad_upgrade(why),
     };
-    let is_own_page = rights.is_own_page();
-    let RequestRights { is_trusted_client, page_session: signed_out, identity } = rights;
-    let trusted = is_own_page || is_trusted_client;
+
+    let Requester { facts, page_session } = requester;
+    let trusted = relay.viewer_without_keys(&facts).is_trusted();
     let subprotocol = relay.page.as_ref().and_then(|page| page.subprotocol(request.headers()));
+    answer.headers_mut().extend(subprotocol.map(|name| (SEC_WEBSOCKET_PROTOCOL, name)));
+
     // Other web pages are limited like remote clients, even on this machine.
     let rates = if client.local && trusted {
         None
@@ -213,10 +216,17 @@ fn upgrade(
             Err(reason) => return too_many(&relay, "connections", &reason),
         }
     };
-    let asking = client.for_queries(connection, trusted, request.headers());
-    let urls = client.urls(here, request.headers(), &relay.config);
-    let viewer = SharedViewer::new(asking, identity, &relay.private)
-        .with_request(urls, client_headers(request.headers()));
+
+    let app = ClientApp { is_own_page: facts.is_own_page, ..client.app(request.headers()) };
+    let facts = rights::Client {
+        resource: scope.clone().into(),
+        queries: Some(client.for_queries(connection, trusted, request.headers())),
+        urls: client.urls(here, request.headers(), &relay.config),
+        headers: Some(client_headers(request.headers()).into()),
+        ..facts
+    };
+    let viewer = relay.rights.connect(facts, tasks.token().child_token());
+
     let visit = match &scope {
         Scope::Topic(name) if !is_unjoined && !relay.private.contains(name) => match relay
             .topics
@@ -227,40 +237,27 @@ fn upgrade(
         },
         _ => None,
     };
-    let mut disallowed = None;
-    if let (Scope::Topic(name), None, Some(site)) = (&scope, &visit, viewer.load().site()) {
-        if !viewer.load().may_read_topic(name) {
-            relay.site_requests.record(site, name, relay.private.contains(name));
-        }
-        disallowed = Some(viewer.clone().loses(name.clone()).boxed());
+    if let (Scope::Topic(name), None, Some(site)) = (&scope, &visit, viewer.load().site())
+        && !viewer.load().may_read_topic(name)
+    {
+        relay.site_requests.record(site, name, relay.private.contains(name));
     }
-    // The connection ends when its topic is left, its page is signed out, or its site is disallowed.
-    let left = visit.as_ref().map(|visit| visit.left().boxed());
-    let ends = Vec::from_iter([left, signed_out, disallowed].into_iter().flatten());
-    // Only these sessions need a token of their own, and they are few.
-    let token = if ends.is_empty() { tasks.token().clone() } else { tasks.token().child_token() };
-    let (address, app) =
-        (client.address, ClientApp { is_own_page, ..client.app(request.headers()) });
-    let client = ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates };
-    answer.headers_mut().extend(subprotocol.map(|name| (SEC_WEBSOCKET_PROTOCOL, name)));
-    spawn_session(request, answer, client, relay, tasks, move |stream, client, relay| async move {
-        let mut session = pin!(session::run(stream, client, relay, token.clone(), permit));
-        let ended = async {
-            if ends.is_empty() {
-                std::future::pending().await
-            } else {
-                drop(select_all(ends).await)
-            }
-        };
-        tokio::select! {
-            () = &mut session => {}
-            () = ended => {
-                tracing::debug!("the client may no longer use this URL; closing the connection");
-                token.cancel();
-                session.await;
-            }
-        }
-    })
+
+    let mut closers = Closers::default();
+    if let Some(visit) = visit {
+        closers.add_visit(visit);
+    }
+    if let Some(signed_out) = page_session {
+        closers.add(signed_out, CloseCause::SignedOut);
+    }
+
+    let address = client.address;
+    let client =
+        ClientInfo { connection, address, viewer, scope, is_unjoined, app, closers, rates };
+    spawn_session(request, client, relay, tasks, move |stream, client, relay| {
+        session::run(stream, client, relay, permit)
+    });
+    answer
 }
 
 fn switching_protocols(key: &HeaderValue) -> Answer {
@@ -296,19 +293,19 @@ enum RelayRoute {
 ///
 /// Untrusted clients, such as foreign web pages, must not learn which private topics exist here. Topics
 /// with readers are the exception: readers must connect before they can authenticate (NIP-42).
-fn route(path: &str, viewer: impl Fn() -> Viewer, relay: &Relay) -> Option<RelayRoute> {
+fn route(path: &str, viewer: &Viewer, relay: &Relay) -> Option<RelayRoute> {
     match path {
         "/" | "" => Some(RelayRoute::Relay(Scope::All)),
         "/health" => Some(RelayRoute::Health),
         _ if let Some(id) = path.strip_prefix("/room/") => {
-            let name = viewer().topic_of_room(id.trim_end_matches('/'))?.clone();
+            let name = viewer.topic_of_room(id.trim_end_matches('/'))?.clone();
             Some(RelayRoute::Relay(Scope::Topic(name)))
         }
         _ => {
             let name = topic_in(path)?;
             let is_here = |name: &TopicName| {
                 if relay.private.contains(name) {
-                    relay.private.has_readers(name) || viewer().may_read_topic(name)
+                    relay.rights.snapshot().has_readers(name) || viewer.may_read_topic(name)
                 } else {
                     relay.topics.contains(name.as_str())
                 }

@@ -7,9 +7,9 @@
 //!    blocks and [`RateLimits`]. The path gives the [`Scope`](nostr_gateway_pipeline::Scope): all events, or
 //!    one topic. Requests for the NIP-11 document, the [`Homepage`] and [`Management`] end here.
 //! 3. For a websocket, the client's address and headers give its [`Viewer`], which decides what it may read.
-//!    The connection is registered in [`ClientConnections`], so that a ban can close it.
+//!    [`Rights`] keeps it up to date, and closes the connection when it loses a right.
 //! 4. [`session::run`] serves the connection in one task. It reads the REQ from a
-//!    [`Metered`](metered_stream::Metered) stream, and checks it against [`Access`] and the client's limits.
+//!    [`Metered`](metered_stream::Metered) stream, and checks it against the viewer and the client's limits.
 //!    Filters, scope and viewer together are the subscription's [`Interest`](subscriptions::Interest).
 //! 5. [`EventReader::scan`] yields the stored events, and the sequence number at which they were read. The
 //!    [`FrameWriter`](frame_writer::FrameWriter) sends them, and then EOSE. The state of [`Rooms`] goes first.
@@ -23,10 +23,8 @@
 //! reading until the outcome is there, and then sends OK. On the [`PhonePort`], a session serves nothing before
 //! an owner has authenticated.
 
-mod access;
 mod client_stream;
 pub mod config;
-mod connections;
 mod forwarded;
 mod frame_writer;
 mod health_check;
@@ -59,16 +57,14 @@ use std::{
 
 use nostr_gateway_pipeline::QueryPolicy;
 use nostr_gateway_pipeline::{
-    EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, RootPublisher,
+    EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, Rights, RootPublisher,
     SiteRequests, Viewer, VisitHandler,
     metrics::{CauseLabels, Metrics},
     neighbor_queries::SharedLookup,
 };
 use nostr_gateway_protocol::{OwnUrls, TopicName, limits::Limits};
 
-pub use access::{Access, Action};
 pub use config::{AccessConfig, RatesConfig, RelayConfig, TlsConfig};
-pub use connections::ClientConnections;
 pub use health_check::{Health, HealthCheck};
 pub use homepage::{Homepage, PAGE_PATH, RequestSource};
 pub use listener::Listener;
@@ -104,10 +100,9 @@ pub struct Relay {
     pub site_requests: SiteRequests,
     pub own_urls: OwnUrls,
     pub syncs: ReconciliationLimits,
-    pub access: Access,
+    pub rights: Rights,
     pub rates: RateLimits,
-    pub connections: ClientConnections,
-    /// Bans and permissions set by the operator (NIP-86).
+    /// The operator's rules for events, and the relay's name (NIP-86).
     pub moderation: Arc<Moderation>,
     /// The management API (NIP-86); `None` if `relay.admins` is empty.
     pub management: Option<Management>,

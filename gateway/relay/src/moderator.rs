@@ -1,18 +1,21 @@
-//! Bans and allows keys, events, addresses and peers, with all effects: deletes stored events, closes connections,
-//! and writes the log and the audit file. Used by NIP-86 and by the operator's commands.
+//! Bans and allows keys, events, addresses and peers, with all effects: changes rights or rules, deletes stored
+//! events, and writes the log and the audit file. Used by NIP-86 and by the operator's commands.
 
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
-    EventWriter, Ingest, Moderation, PeerId, Removal, ReviewQueue, StoreError, Viewer,
+    EventWriter, Ingest, Moderation, PeerId, Removal, ReviewQueue, StoreError,
     audit::{Actor, Audit, AuditEntry, Ending},
-    moderation::{Change, ChangeError, RuleList, Rules},
+    moderation::{
+        Change, ChangeError,
+        RuleList::{AllowedEvents, BannedEvents, BannedPeers},
+        Rules,
+    },
+    rights::{Ban, Right, RightsChange, RightsError, RightsWriter, Snapshot},
 };
 use nostr_gateway_protocol::{EventId, Network, PublicKey, Reason};
 use nostr_gateway_sys::tasks::{self, Tasks};
 use serde_json::{Value, json};
-
-use super::{Access, Action, ClientConnections};
 
 /// Maximum length of a reason, in bytes.
 pub const MAX_REASON: usize = 1_024;
@@ -29,6 +32,12 @@ pub enum RuleTarget {
     Peer(PeerId),
 }
 
+/// Keys and addresses have rights. Events, kinds and peers have rules.
+enum Request {
+    Rights(RightsChange),
+    Rules(Change),
+}
+
 impl RuleTarget {
     /// The name of its field in replies and in the audit file.
     pub const fn field(self) -> &'static str {
@@ -40,36 +49,61 @@ impl RuleTarget {
         }
     }
 
-    const fn ban_list(self) -> RuleList {
+    fn ban(self, reason: String) -> Request {
         match self {
-            Self::Key(_) => RuleList::BannedPubkeys,
-            Self::Event(_) => RuleList::BannedEvents,
-            Self::Address(_) => RuleList::BlockedIps,
-            Self::Peer(_) => RuleList::BannedPeers,
+            Self::Key(key) => Request::Rights(RightsChange::Ban(Ban::Key(key), reason)),
+            Self::Address(network) => {
+                Request::Rights(RightsChange::Ban(Ban::Address(network), reason))
+            }
+            Self::Event(id) => {
+                Request::Rules(Change::moving(id, Some(AllowedEvents), BannedEvents, &reason))
+            }
+            Self::Peer(peer) => Request::Rules(Change::moving(peer, None, BannedPeers, &reason)),
         }
     }
 
-    const fn allow_list(self) -> Option<RuleList> {
+    fn unban(self) -> Request {
         match self {
-            Self::Key(_) => Some(RuleList::AllowedPubkeys),
-            Self::Event(_) => Some(RuleList::AllowedEvents),
-            Self::Address(_) | Self::Peer(_) => None,
+            Self::Key(key) => Request::Rights(RightsChange::Unban(Ban::Key(key))),
+            Self::Address(network) => Request::Rights(RightsChange::Unban(Ban::Address(network))),
+            Self::Event(id) => Request::Rules(Change::taking(id, &[BannedEvents])),
+            Self::Peer(peer) => Request::Rules(Change::taking(peer, &[BannedPeers])),
         }
     }
 
-    pub fn is_banned(self, rules: &Rules) -> bool {
+    fn allow(self, reason: String) -> Result<Request, ModeratorError> {
         match self {
-            Self::Key(key) => rules.banned_pubkeys.contains_key(&key),
-            Self::Event(id) => rules.banned_events.contains_key(&id),
-            Self::Address(network) => rules.blocked_ips.contains_key(&network),
-            Self::Peer(peer) => rules.banned_peers.contains_key(&peer),
+            Self::Key(key) => Ok(Request::Rights(RightsChange::Grant(Right::Listed(key), reason))),
+            Self::Event(id) => {
+                Ok(Request::Rules(Change::moving(id, Some(BannedEvents), AllowedEvents, &reason)))
+            }
+            Self::Address(_) | Self::Peer(_) => Err(ModeratorError::NoAllowList),
         }
     }
 
-    pub fn is_allowed(self, rules: &Rules) -> bool {
+    fn unallow(self) -> Result<Request, ModeratorError> {
         match self {
-            Self::Key(key) => rules.allowed_pubkeys.contains_key(&key),
-            Self::Event(id) => rules.allowed_events.contains_key(&id),
+            Self::Key(key) => Ok(Request::Rights(RightsChange::Revoke(Right::Listed(key)))),
+            Self::Event(id) => Ok(Request::Rules(Change::taking(id, &[AllowedEvents]))),
+            Self::Address(_) | Self::Peer(_) => Err(ModeratorError::NoAllowList),
+        }
+    }
+
+    pub fn is_banned(self, moderation: &Moderation) -> bool {
+        match self {
+            Self::Key(key) => moderation.rights().snapshot().is_banned(Ban::Key(key)),
+            Self::Address(network) => {
+                moderation.rights().snapshot().is_banned(Ban::Address(network))
+            }
+            Self::Event(id) => moderation.rules().banned_events.contains_key(&id),
+            Self::Peer(peer) => moderation.bans_peer(&peer),
+        }
+    }
+
+    pub fn is_allowed(self, moderation: &Moderation) -> bool {
+        match self {
+            Self::Key(key) => moderation.rights().snapshot().is_granted(&Right::Listed(key)),
+            Self::Event(id) => moderation.rules().allowed_events.contains_key(&id),
             Self::Address(_) | Self::Peer(_) => false,
         }
     }
@@ -100,8 +134,8 @@ impl fmt::Display for RuleTarget {
 /// Why a rule was not changed, or not all of its effects followed.
 #[derive(Debug, thiserror::Error)]
 pub enum ModeratorError {
-    #[error("an admin's key cannot be banned (relay.admins)")]
-    Admin,
+    #[error(transparent)]
+    Rights(#[from] RightsError),
     #[error("addresses and peers have no list of allowed ones; `unban` lifts a ban")]
     NoAllowList,
     #[error(transparent)]
@@ -124,9 +158,7 @@ pub struct BanEffects {
 /// Changes the operator's rules.
 pub struct Moderator {
     pub moderation: Arc<Moderation>,
-    pub admins: BTreeSet<PublicKey>,
-    pub access: Access,
-    pub connections: ClientConnections,
+    pub rights: Arc<RightsWriter>,
     pub ingest: Ingest,
     pub writer: Arc<dyn EventWriter>,
     pub reviews: Arc<dyn ReviewQueue>,
@@ -136,29 +168,24 @@ pub struct Moderator {
 }
 
 impl Moderator {
+    pub(super) fn snapshot(&self) -> Arc<Snapshot> {
+        self.rights.rights().snapshot()
+    }
+
     /// Bans the target, deletes its stored events and closes the connections that lose access.
     ///
     /// # Errors
-    /// For an admin's key, and when the list is full or the store fails.
+    /// For the key of an owner or an admin, and when the list is full or the store fails.
     pub async fn ban(
         &self,
         actor: Actor,
         target: RuleTarget,
         reason: String,
     ) -> Result<BanEffects, ModeratorError> {
-        if matches!(target, RuleTarget::Key(key) if self.admins.contains(&key)) {
-            return Err(ModeratorError::Admin);
-        }
         let details = json!({ target.field(): target.to_string(), "reason": reason });
-        let change = Change::moving(target, target.allow_list(), target.ban_list(), &reason);
-        let mut entry = self.apply(actor, "ban", details, change).await?;
-        let disconnected = match target {
-            RuleTarget::Key(key) => self.close_unauthorized_or_guest(&key),
-            RuleTarget::Event(_) | RuleTarget::Peer(_) => 0,
-            RuleTarget::Address(network) => {
-                self.connections.close_where(|address, _| network.contains(address))
-            }
-        };
+        let (mut entry, disconnected) =
+            self.apply(actor, "ban", details, target.ban(reason.clone())).await?;
+
         let removed = remove(&self.writer, target, &self.moderation.rules()).await;
         let deleted = removed.as_ref().ok().copied();
         let (by, field) = (actor.name(), target.field());
@@ -177,7 +204,8 @@ impl Moderator {
     /// When the store fails.
     pub async fn unban(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
         let details = json!({ target.field(): target.to_string() });
-        self.change(actor, "unban", details, Change::taking(target, &[target.ban_list()])).await?;
+        let (entry, _) = self.apply(actor, "unban", details, target.unban()).await?;
+        entry.finish(Ending::Done).await;
         tracing::info!(by = actor.name(), "unbanned {} {target}", target.field());
         Ok(())
     }
@@ -193,10 +221,9 @@ impl Moderator {
         target: RuleTarget,
         reason: String,
     ) -> Result<(), ModeratorError> {
-        let list = target.allow_list().ok_or(ModeratorError::NoAllowList)?;
         let details = json!({ target.field(): target.to_string(), "reason": reason });
-        let change = Change::moving(target, Some(target.ban_list()), list, &reason);
-        self.change(actor, "allow", details, change).await?;
+        let (entry, _) = self.apply(actor, "allow", details, target.allow(reason.clone())?).await?;
+        entry.finish(Ending::Done).await;
         tracing::info!(reason, by = actor.name(), "allowed {} {target}", target.field());
         if let RuleTarget::Event(id) = target
             && let Some(outcome) = self.ingest.approve(&*self.reviews, id).await?
@@ -212,10 +239,9 @@ impl Moderator {
     /// # Errors
     /// For an address, and when the store fails.
     pub async fn unallow(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
-        let list = target.allow_list().ok_or(ModeratorError::NoAllowList)?;
         let details = json!({ target.field(): target.to_string() });
-        let entry = self.apply(actor, "unallow", details, Change::taking(target, &[list])).await?;
-        let disconnected = self.close_unauthorized();
+        let (entry, disconnected) =
+            self.apply(actor, "unallow", details, target.unallow()?).await?;
         tracing::info!(disconnected, by = actor.name(), "unallowed {} {target}", target.field());
         entry.finish(Ending::Done).await;
         Ok(())
@@ -228,46 +254,40 @@ impl Moderator {
         action: &'static str,
         details: Value,
         change: Change,
-    ) -> Result<(), ChangeError> {
-        self.apply(actor, action, details, change).await?.finish(Ending::Done).await;
+    ) -> Result<(), ModeratorError> {
+        let (entry, _) = self.apply(actor, action, details, Request::Rules(change)).await?;
+        entry.finish(Ending::Done).await;
         Ok(())
     }
 
-    /// Makes a change and returns its unfinished audit entry.
+    /// Makes a change. Returns its unfinished audit entry, and how many connections it has closed.
     async fn apply(
         &self,
         actor: Actor,
         action: &'static str,
         details: Value,
-        change: Change,
-    ) -> Result<AuditEntry, ChangeError> {
+        request: Request,
+    ) -> Result<(AuditEntry, usize), ModeratorError> {
         let entry = self.audit.begin(actor, action, details);
-        match self.moderation.change(change).await {
-            Ok(()) => Ok(entry),
-            Err(error) => {
-                entry.discard();
-                Err(error)
-            }
+        let error = match self.run(request).await {
+            Ok(disconnected) => return Ok((entry, disconnected)),
+            Err(error) => error,
+        };
+
+        // An unsaved revocation applies, so it is recorded.
+        if matches!(error, ModeratorError::Rights(RightsError::Unsaved(_))) {
+            entry.finish(Ending::Failed).await;
+        } else {
+            entry.discard();
         }
+        Err(error)
     }
 
-    /// Closes the connections whose keys have lost access. All others are checked at their next message.
-    fn close_unauthorized(&self) -> usize {
-        self.connections.close_where(|_, viewer| self.is_unauthorized(viewer))
-    }
-
-    /// Also closes the connections on which a banned key reads private topics, as a guest or a reader.
-    fn close_unauthorized_or_guest(&self, key: &PublicKey) -> usize {
-        self.connections.close_where(|_, viewer| {
-            let is_guest = !viewer.is_trusted()
-                && viewer.keys().contains(key)
-                && !viewer.private_topics().is_empty();
-            is_guest || self.is_unauthorized(viewer)
-        })
-    }
-
-    fn is_unauthorized(&self, viewer: &Viewer) -> bool {
-        !viewer.keys().is_empty() && self.access.refusal(viewer, Action::Read).is_some()
+    async fn run(&self, request: Request) -> Result<usize, ModeratorError> {
+        match request {
+            Request::Rights(change) => Ok(self.rights.change(change).await?.disconnected),
+            Request::Rules(change) => Ok(self.moderation.change(change).await.map(|()| 0)?),
+        }
     }
 
     /// Removes banned events again after [`RECHECK_DELAY`], because some may have been in flight.
@@ -280,7 +300,7 @@ impl Moderator {
                 return;
             }
             let rules = moderation.rules();
-            if target.is_banned(&rules) && remove(&writer, target, &rules).await.is_err() {
+            if target.is_banned(&moderation) && remove(&writer, target, &rules).await.is_err() {
                 tracing::warn!("cannot check again for banned events");
             }
         });

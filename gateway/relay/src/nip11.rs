@@ -4,7 +4,7 @@ use nostr_gateway_pipeline::{Scope, moderation::Rules};
 use nostr_gateway_protocol::{PublicKey, client_message::MAX_SUBSCRIPTION_ID, limits::Limits};
 use serde_json::json;
 
-use super::{Access, RelayConfig};
+use super::{AccessConfig, RelayConfig};
 
 /// NIPs that are always supported, including 17 and 59: gift wraps are shown only to their recipients.
 const ALWAYS: [u16; 11] = [1, 9, 11, 17, 40, 42, 45, 59, 62, 70, 77];
@@ -13,7 +13,7 @@ const ALWAYS: [u16; 11] = [1, 9, 11, 17, 40, 42, 45, 59, 62, 70, 77];
 pub(super) struct About<'a> {
     pub config: &'a RelayConfig,
     pub limits: &'a Limits,
-    pub access: &'a Access,
+    pub access: &'a AccessConfig,
     pub rules: &'a Rules,
     /// Search (NIP-50) is enabled.
     pub search: bool,
@@ -52,7 +52,7 @@ pub(super) fn document(about: &About<'_>, scope: &Scope) -> String {
         None => description,
     };
     let restricted = about.owners_only
-        || access.restricts_writes()
+        || !access.write.is_open()
         || limits.min_pow != 0
         || !rules.allowed_kinds.is_empty();
     let mut limitation = json!({

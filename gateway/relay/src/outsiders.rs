@@ -1,7 +1,9 @@
 //! What clients that may not write can still publish (`access.open_to_replies`): direct messages to owners and
 //! listed keys, answers to their events, and requests to delete such answers.
 
-use nostr_gateway_pipeline::{Audience, LocalReason, StoreError, context::Referenced};
+use nostr_gateway_pipeline::{
+    Audience, LocalReason, StoreError, context::Referenced, rights::Action,
+};
 use nostr_gateway_protocol::{Event, PublicKey, context, kinds};
 
 use crate::Relay;
@@ -13,7 +15,7 @@ const OTHER_ANSWERS: [u16; 5] = [1_018, 1_244, 9_321, 9_802, 31_925];
 impl Relay {
     /// Whether an outsider's event of this kind is worth a look at the store.
     pub(crate) fn may_take_from_outsider(&self, kind: u16) -> bool {
-        self.access.is_open_to_replies()
+        self.rights.snapshot().access().is_open_to_replies()
             && (MESSAGES.contains(&kind)
                 || context::ANSWER_KINDS.contains(&kind)
                 || OTHER_ANSWERS.contains(&kind))
@@ -22,7 +24,7 @@ impl Relay {
     /// Whether an outsider may publish the event. Its signature is not checked yet.
     pub(crate) async fn takes_from_outsider(&self, event: &Event) -> Result<bool, StoreError> {
         // The refusal makes its app authenticate. Otherwise the event would be treated like an outsider's.
-        if self.access.is_listed(&event.pubkey) {
+        if self.rights.snapshot().permits(&event.pubkey, Action::Write) {
             return Ok(false);
         }
         if MESSAGES.contains(&event.kind) {
@@ -41,7 +43,7 @@ impl Relay {
     }
 
     fn is_insider(&self, key: &PublicKey) -> bool {
-        self.owners.contains(key) || self.access.is_listed(key)
+        self.owners.contains(key) || self.rights.snapshot().permits(key, Action::Write)
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{Moderation, Owners, PrivateTopics, Room, Scope};
+use nostr_gateway_pipeline::{PrivateTopics, Scope};
 use nostr_gateway_protocol::{
     Event, Filter, PublicKey, TopicName,
     room::{self, RoomKeys},
@@ -23,8 +23,6 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Rooms {
     keys: RoomKeys,
     private: PrivateTopics,
-    owners: Owners,
-    moderation: Arc<Moderation>,
     subscriptions: Arc<Subscriptions>,
     /// Only of the rooms that a client has asked for.
     states: Mutex<BTreeMap<TopicName, State>>,
@@ -38,14 +36,8 @@ struct State {
 }
 
 impl Rooms {
-    pub fn new(
-        keys: RoomKeys,
-        private: PrivateTopics,
-        owners: Owners,
-        moderation: Arc<Moderation>,
-        subscriptions: Arc<Subscriptions>,
-    ) -> Self {
-        Self { keys, private, owners, moderation, subscriptions, states: Mutex::default() }
+    pub fn new(keys: RoomKeys, private: PrivateTopics, subscriptions: Arc<Subscriptions>) -> Self {
+        Self { keys, private, subscriptions, states: Mutex::default() }
     }
 
     /// The key that signs the state at the URL of a topic, or would if that were a private one.
@@ -76,9 +68,7 @@ impl Rooms {
 
     /// Keeps open subscriptions up to date, until the token is cancelled.
     pub async fn run(self: Arc<Self>, token: CancellationToken) {
-        let mut topic_changes = self.private.changes();
-        let mut owner_changes = self.owners.changes();
-        let mut rule_changes = self.moderation.saved_changes();
+        let mut changes = self.private.rights().changes();
         loop {
             let topics = Vec::from_iter(self.states.lock().keys().cloned());
             for topic in topics {
@@ -87,9 +77,7 @@ impl Rooms {
             token.run_until_cancelled(tokio::time::sleep(UPDATE_INTERVAL)).await;
             tokio::select! {
                 () = token.cancelled() => return,
-                Ok(()) = topic_changes.changed() => {}
-                Ok(()) = owner_changes.changed() => {}
-                Ok(()) = rule_changes.changed() => {}
+                Ok(()) = changes.changed() => {}
             }
         }
     }
@@ -98,7 +86,7 @@ impl Rooms {
     fn refresh(&self, topic: &TopicName) -> Vec<Arc<Event>> {
         let mut states = self.states.lock();
         let Some(room) = self.private.room(topic) else { return Vec::new() };
-        let people = self.people(topic, &room);
+        let people = self.private.rights().snapshot().people(topic, &room.people);
         let state = states.entry(topic.clone()).or_insert_with(|| {
             let key = self.keys.of(topic);
             State {
@@ -116,15 +104,5 @@ impl Rooms {
             self.subscriptions.deliver_room_state(topic, state.members.clone());
         }
         vec![state.members.clone(), state.admins.clone(), state.metadata.clone()]
-    }
-
-    fn people(&self, topic: &TopicName, room: &Room) -> BTreeSet<PublicKey> {
-        let mut people = room.people.clone();
-        people.extend(self.owners.all().iter());
-        people.extend(self.private.guests(topic));
-        people.extend(self.private.readers(topic));
-        let rules = self.moderation.rules();
-        people.retain(|key| !rules.banned_pubkeys.contains_key(key));
-        people
     }
 }

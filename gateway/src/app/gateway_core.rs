@@ -18,12 +18,14 @@ use crate::{
     data_dir::DataDir,
     metrics::Metrics,
     pipeline::{
-        EventWriter, Ingest, JoinedTopics, Moderation, Policy, PrivateTopics, Routes, Routing,
-        StartIngest, StoreError, StreamScopes, TopicStore, refusals::Refusals,
+        EventWriter, Ingest, JoinedTopics, Moderation, Policy, PrivateTopics, Rights, Routes,
+        Routing, StartIngest, StoreError, StreamScopes, TopicStore,
+        refusals::Refusals,
+        rights::{Right, RightsWriter},
     },
     plugins::{self, ChainConfig, HostServices, Kv, PluginChain},
     protocol::{OwnUrls, limits::Limits},
-    relay::{Access, ClientConnections, Moderator},
+    relay::Moderator,
     store::{Store, StoreSetup, refusals::RefusalLog},
     tasks::{self, Tasks},
     upstream::{
@@ -36,6 +38,7 @@ use crate::{
 #[derive(Clone)]
 pub struct GatewayCore {
     pub store: Arc<Store>,
+    pub rights: Arc<RightsWriter>,
     pub moderation: Arc<Moderation>,
     pub refusals: Arc<RefusalLog>,
     pub audit: Audit,
@@ -68,22 +71,19 @@ impl GatewayCore {
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
         let client_options = client_options(config).await?;
-        let private = PrivateTopics::new(
-            config.private_topic.iter().map(|topic| (topic.name.clone(), topic.readers.clone())),
-        )
-        .with_replicas(config.private_topic.iter().filter(|t| t.replicas).map(|t| t.name.clone()));
+        let private = private_topics(config);
         let setup = StoreSetup {
-            owners: Some(config.relay.owners.as_slice()),
             budgets: Some((&config.budget, config.topic_budget.as_slice())),
             private: private.clone(),
         };
         let store = Store::open(data_dir.path(), &config.storage, setup, metrics.clone()).await?;
         let store = Arc::new(store);
-        let rules = Box::new(store.moderation());
-        let moderation =
-            Moderation::load(rules).await.context("cannot read the moderation rules")?;
-        let moderation =
-            Arc::new(moderation.with_listed_keys(&config.access.pubkeys, store.budgets()));
+
+        let rights =
+            RightsWriter::load(private.rights().clone(), store.rights_tables(), store.budgets());
+        let rights = Arc::new(rights.await.context("cannot read the owners and other rights")?);
+        let moderation = Moderation::load(Box::new(store.moderation()), private.rights().clone());
+        let moderation = Arc::new(moderation.await.context("cannot read the moderation rules")?);
 
         let kv = Kv::start(store.clone(), metrics.clone()).context("cannot start the plugins")?;
         let services = HostServices {
@@ -146,6 +146,7 @@ impl GatewayCore {
         Ok(Self {
             configured_peers: config.discovery.peers.as_slice().into(),
             store,
+            rights,
             moderation,
             refusals,
             audit: Audit::new(data_dir.path()),
@@ -162,18 +163,11 @@ impl GatewayCore {
         })
     }
 
-    /// Creates the part that changes bans. `connections` and `tasks` are those of the relay, if it runs.
-    pub fn moderator(
-        &self,
-        config: &Config,
-        connections: ClientConnections,
-        tasks: Option<Tasks>,
-    ) -> Arc<Moderator> {
+    /// Creates the part that changes bans. `tasks` are those of the relay, if it runs.
+    pub fn moderator(&self, tasks: Option<Tasks>) -> Arc<Moderator> {
         Arc::new(Moderator {
             moderation: self.moderation.clone(),
-            admins: config.relay.admins.iter().copied().collect(),
-            access: Access::new(&config.access, self.moderation.clone()),
-            connections,
+            rights: self.rights.clone(),
             ingest: self.ingest.clone(),
             writer: self.store.clone(),
             reviews: self.store.clone(),
@@ -222,6 +216,21 @@ impl GatewayCore {
             warn_stop_timeout("the refusal log");
         }
     }
+}
+
+/// The private topics and the rights of the configuration.
+pub(super) fn private_topics(config: &Config) -> PrivateTopics {
+    let mut rights = Vec::from_iter(config.relay.owners.iter().copied().map(Right::Owner));
+    rights.extend(config.relay.admins.iter().copied().map(Right::Admin));
+    rights.extend(config.relay.trusted_origins.iter().cloned().map(Right::TrustedSite));
+    for topic in &config.private_topic {
+        rights.extend(topic.readers.iter().map(|key| Right::Reader(topic.name.clone(), *key)));
+    }
+
+    let names = config.private_topic.iter().map(|topic| topic.name.clone());
+    let replicas = config.private_topic.iter().filter(|topic| topic.replicas);
+    PrivateTopics::with_rights(Rights::new(config.access.clone(), rights), names)
+        .with_replicas(replicas.map(|topic| topic.name.clone()))
 }
 
 /// The routes for events that clients publish on `/`.

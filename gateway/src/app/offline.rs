@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use super::gateway_core::{GatewayCore, rejoin};
+use super::gateway_core::{GatewayCore, private_topics, rejoin};
 use crate::{
     audit::Audit,
     commands::{Gateway, Needs},
     config::Config,
     data_dir::DataDir,
     metrics::Metrics,
-    pipeline::PrivateTopics,
     relay, secrets,
     store::{Store, StoreSetup, refusals::RefusalLog},
 };
@@ -39,12 +38,7 @@ impl Offline {
                 store: Arc::new(store),
                 refusals: RefusalLog::new(&path, config.storage.max_refusals),
                 audit: Audit::new(&path),
-                private: PrivateTopics::new(
-                    config
-                        .private_topic
-                        .iter()
-                        .map(|topic| (topic.name.clone(), topic.readers.clone())),
-                ),
+                private: private_topics(config),
                 data_dir: path,
                 pipeline: None,
                 secrets: None,
@@ -60,7 +54,7 @@ impl Offline {
         let own_urls = relay::own_urls(&config.relay, &[]);
         let core = GatewayCore::start(config, &data_dir, own_urls, metrics).await?;
         let rejoined = rejoin(&core).await;
-        let moderator = core.moderator(config, relay::ClientConnections::default(), None);
+        let moderator = core.moderator(None);
         let gateway = Arc::new(Gateway { secrets, ..Gateway::new(path, core, moderator) });
         let offline = Self { gateway, _data_dir: data_dir };
         if let Err(error) = rejoined {

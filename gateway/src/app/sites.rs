@@ -6,11 +6,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use super::GatewayCore;
 use crate::{
     commands::CommandError,
-    pipeline::{JoinedTopics, PrivateTopics, ReadRight, SiteRequests, StoreError, sites::is_site},
+    pipeline::{
+        JoinedTopics, PrivateTopics, SiteRequests,
+        rights::{Holder, Right, RightsChange, RightsWriter},
+        sites::is_site,
+    },
     protocol::{PublicKey, TopicName},
-    store::Store,
 };
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -43,15 +47,16 @@ pub struct SiteChange {
     /// After `topic disallow`: another right by which it still reads the topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_right: Option<String>,
+    /// What this site or key may do now, a line for each right.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rights: Vec<String>,
 }
 
 pub struct Sites {
-    store: Arc<Store>,
+    rights: Arc<RightsWriter>,
     private: PrivateTopics,
     joined: JoinedTopics,
     pub requests: SiteRequests,
-    /// Keeps the database and the list in memory in step.
-    changing: tokio::sync::Mutex<()>,
 }
 
 /// The origin of an address as users copy it, also with a path or without a scheme; or the npub of a guest.
@@ -79,26 +84,9 @@ fn site_of(text: &str) -> Option<String> {
 }
 
 impl Sites {
-    /// Loads the allowed sites. The private topics must be known by now.
-    pub async fn load(
-        store: Arc<Store>,
-        private: PrivateTopics,
-        joined: JoinedTopics,
-    ) -> Result<Self, StoreError> {
-        private.set_unconfirmed(&store.unconfirmed_access().await?);
-        for (topic, site) in store.sites().await? {
-            // A later topic of the same name must not inherit it.
-            if !private.set_site(&topic, &site, true) {
-                store.save_site(topic, site, false).await?;
-            }
-        }
-        Ok(Self {
-            store,
-            private,
-            joined,
-            requests: SiteRequests::default(),
-            changing: Default::default(),
-        })
+    pub fn new(core: &GatewayCore) -> Self {
+        let GatewayCore { rights, private, joined, .. } = core.clone();
+        Self { rights, private, joined, requests: SiteRequests::default() }
     }
 
     /// Allows or disallows a site. Either answers its request, and allowing confirms it after a restore.
@@ -119,23 +107,24 @@ impl Sites {
             };
             return Err(CommandError::unknown(why));
         }
-        let _lock = self.changing.lock().await;
-        // Access ends even if the disk is full, and begins only when that is saved.
-        let was_allowed = !is_allowed && self.private.set_site(&name, &site, false);
-        self.store.save_site(name.clone(), site.clone(), is_allowed).await?;
-        let mut has_changed = was_allowed;
-        if is_allowed {
-            has_changed = self.private.set_site(&name, &site, true);
-            has_changed |=
-                self.store.confirm_access(Some(ReadRight::in_topic(&name, &site))).await?;
-        }
+
+        let holder = Holder::parse(&site);
+        let right = Right::in_topic(name.clone(), holder.clone());
+        let change =
+            if is_allowed { RightsChange::grant(right) } else { RightsChange::Revoke(right) };
+        let applied = self.rights.change(change).await?;
+
+        let rights = self.private.rights().snapshot();
+        let remaining =
+            rights.held_by(&holder).into_iter().find(|right| !is_allowed && right.opens(&name));
         Ok(SiteChange {
             name,
             origin: site,
-            already: !has_changed,
+            already: !applied.has_changed,
             url: None,
             room: None,
-            other_right: None,
+            other_right: remaining.map(|right| right.how_to_end().to_owned()),
+            rights: rights.describe(&holder),
         })
     }
 
@@ -145,9 +134,13 @@ impl Sites {
             topic: topic.clone(),
             state,
         };
-        let mut rows = Vec::from_iter(
-            self.private.sites().iter().map(|(topic, site)| row(topic, site, SiteState::Allowed)),
-        );
+
+        let mut rows = Vec::new();
+        for (right, _) in self.private.rights().snapshot().in_topics() {
+            if let Right::Site(topic, site) = right {
+                rows.push(row(topic, site, SiteState::Allowed));
+            }
+        }
         for request in self.requests.all() {
             if !self.joined.contains(request.topic.as_str()) {
                 let state = if self.private.contains(&request.topic) {

@@ -24,9 +24,9 @@ use crate::{
     metrics::Metrics,
     owners::{OwnerService, OwnerSetup},
     page::Sessions,
-    pipeline::{RotationPolicy, SecretStore, UpstreamStore},
+    pipeline::{RotationPolicy, SecretStore, UpstreamStore, rights::RightsChange},
     protocol::{OwnUrls, limits::Limits},
-    relay::{self, ClientConnections, Listener, Moderator},
+    relay::{self, Listener, Moderator},
     secrets,
     service_manager::{self, Handover},
     store::NeighborQueries,
@@ -62,6 +62,7 @@ impl App {
         let startup = Startup::open(&config, &data_dir, own_urls, metrics).await?;
         let subscriptions = startup.start_subscriptions();
         let gossip = startup.start_gossip(&sources).await?;
+        startup.start_rights().await;
         let files = startup.start_files(&gossip).await?;
         let streams = startup.start_streams().await?;
         let owners = startup.start_owners(&gossip, &streams, &files).await?;
@@ -71,7 +72,7 @@ impl App {
 
         let (restores, restore_requests) = RestoreService::new();
         let sessions = Arc::new(Sessions::default());
-        let sites = startup.load_sites().await?;
+        let sites = Sites::new(&startup.local);
         let site_requests = sites.requests.clone();
         let problems = startup.watch_problems(
             &gossip,
@@ -97,7 +98,6 @@ impl App {
             owners: owners.clone(),
             sites,
             secrets: config.secrets.clone(),
-            trusted_origins: config.relay.trusted_origins.clone(),
             phone: ports.phone,
             proxy_listen: banner.proxy.clone(),
             has_tls: !config.tls.listen.is_empty(),
@@ -165,7 +165,6 @@ struct Startup<'a> {
     secrets: Arc<dyn SecretStore>,
     own_urls: OwnUrls,
     local: GatewayCore,
-    connections: ClientConnections,
     moderator: Arc<Moderator>,
     tunnel_warning: Arc<OnceLock<&'static str>>,
     /// Three groups of tasks, which the shutdown stops one after another.
@@ -187,8 +186,7 @@ impl<'a> Startup<'a> {
         let clients = Tasks::new();
         let upstreams = Tasks::new();
         let background = Tasks::new();
-        let connections = ClientConnections::default();
-        let moderator = local.moderator(config, connections.clone(), Some(clients.clone()));
+        let moderator = local.moderator(Some(clients.clone()));
         Ok(Self {
             config,
             data_dir: data_dir.path(),
@@ -196,7 +194,6 @@ impl<'a> Startup<'a> {
             secrets,
             own_urls,
             local,
-            connections,
             moderator,
             tunnel_warning: Arc::default(),
             clients,
@@ -306,7 +303,7 @@ impl<'a> Startup<'a> {
         self.spawn_until_stop("network changes", watching);
         OwnerService::start(
             OwnerSetup {
-                configured: config.relay.owners.clone(),
+                rights: local.rights.clone(),
                 from: config.topics.from,
                 store_protected: config.relay.store_protected,
                 inbox: config.inbox.clone(),
@@ -392,10 +389,13 @@ impl<'a> Startup<'a> {
         })
     }
 
-    async fn load_sites(&self) -> anyhow::Result<Sites> {
-        let GatewayCore { store, private, joined, .. } = &self.local;
-        let sites = Sites::load(store.clone(), private.clone(), joined.clone()).await;
-        sites.context("cannot load the web sites that may use private topics")
+    /// The private topics must be known by now.
+    async fn start_rights(&self) {
+        let rights = &self.local.rights;
+        if let Err(error) = rights.change(RightsChange::Start).await {
+            tracing::warn!("cannot update the saved rights: {error}");
+        }
+        self.spawn_until_stop("unsaved rights", rights.clone().retry_unsaved());
     }
 
     /// Runs work that needs no orderly end, and stops it together with the streams.

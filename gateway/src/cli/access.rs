@@ -7,9 +7,9 @@ use crate::commands::access::{AccessConfirm, AccessList};
 
 #[derive(Subcommand)]
 pub enum AccessCommand {
-    /// List owners, admins, listed keys, members, guests, readers, sites and the grants of plugins
+    /// List owners, admins, listed keys, members, moderators, guests, readers, sites and the grants of plugins
     List(Output),
-    /// After a restore, let the backup's owners, guests, readers and sites read private topics
+    /// After a restore, give the backup's keys and web sites their access again
     ///
     /// Check `access list` first: the backup may include people or sites that you removed later.
     Confirm(Output),

@@ -63,7 +63,8 @@ fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
         Err(error) => return Err(error.to_string()),
     };
     let (plugins_dir, _) = plugins::dir(&config.plugins, data_dir);
-    let admitted = [config.access.pubkeys.clone(), all_moderators(&plugins_dir)].concat();
+    let mut admitted = config.access.pubkeys.clone();
+    admitted.extend(all_moderators(&plugins_dir).into_iter().map(|(_, key)| key));
     let settings = RetentionSettings {
         rules: &config.retention,
         storage: &config.storage,

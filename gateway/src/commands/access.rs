@@ -1,7 +1,5 @@
 //! Commands that list who has access to this gateway, and confirm the rights that a restore has brought back.
 
-use std::collections::BTreeSet;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -9,22 +7,31 @@ use serde_json::json;
 use super::{
     Audited, Command, CommandError, Context, Entry, Needs, entry,
     format::{plain, table},
+    topic::moderators,
 };
 use crate::{
     gossip::saved_members,
-    pipeline::{ReadRight, TopicStore},
+    pipeline::{
+        PeerId, TopicStore,
+        rights::{self, Ban, RightState, RightsChange, Source},
+    },
     plugins::package::grants::{self, Grants},
-    protocol::{PublicKey, TopicName},
+    protocol::TopicName,
     tasks,
 };
 
 pub const ALL: &[Entry] = &[entry::<AccessList>(""), entry::<AccessConfirm>("")];
 
-const HOW_TO_CONFIRM: &str = "those that are unconfirmed cannot read private topics, because they may have \
-    been removed after the backup.\nRemove any with `topic disallow`, `owner remove` or in the configuration; \
+const HOW_TO_CONFIRM: &str = "those that are unconfirmed have no access, because they may have \
+    been removed after the backup.\nRemove any with `topic disallow`, `owner remove`, `unallow` or in the configuration; \
     then run: nostr-gateway access confirm\n";
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// The advice of a command that has changed rights: what their holder may do now.
+pub(super) fn rights_text(lines: &[String]) -> Option<String> {
+    (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum AccessRole {
     Owner,
@@ -33,8 +40,10 @@ enum AccessRole {
     /// On the access list.
     Listed,
     Member,
-    Guest,
+    Moderator,
     Reader,
+    Guest,
+    /// Without a topic, it is in `relay.trusted_origins`.
     Site,
     Plugin,
 }
@@ -45,20 +54,32 @@ struct Right {
     /// An npub, the origin of a web site, an endpoint id, or the id of a plugin.
     holder: String,
     topic: Option<TopicName>,
-    /// The name of a member, or the grants of a plugin.
+    /// The name of a member, the grants of a plugin, or why a moderator has no effect.
     detail: Option<String>,
     unconfirmed: bool,
+    #[serde(default)]
+    state: RightState,
+    /// Not for members, moderators and plugins.
+    source: Option<Source>,
 }
 
 impl Right {
-    const fn new(role: AccessRole, holder: String) -> Self {
-        Self { role, holder, topic: None, detail: None, unconfirmed: false }
+    fn new(role: AccessRole, holder: String, state: RightState) -> Self {
+        let unconfirmed = state == RightState::Unconfirmed;
+        Self { role, holder, topic: None, detail: None, unconfirmed, state, source: None }
     }
 
-    fn to_read(role: AccessRole, right: ReadRight, unconfirmed: &BTreeSet<ReadRight>) -> Self {
-        let unconfirmed = unconfirmed.contains(&right);
-        Self { topic: right.topic, unconfirmed, ..Self::new(role, right.holder) }
+    fn note(&self) -> String {
+        match (self.state, self.role, &self.topic) {
+            (RightState::Unconfirmed | RightState::Banned, ..) => plain(self.state),
+            (_, AccessRole::Site, None) => "all topics (relay.trusted_origins)".to_owned(),
+            _ => self.detail.clone().unwrap_or_default(),
+        }
     }
+}
+
+const fn banned_if(is_banned: bool) -> RightState {
+    if is_banned { RightState::Banned } else { RightState::Active }
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -68,39 +89,11 @@ pub struct Rights {
 
 impl Rights {
     async fn read(gateway: &Context) -> Result<Self, CommandError> {
-        let moderator = gateway.moderator()?;
-        let saved = gateway.store.saved_access().await?;
-        let mut rights = Vec::new();
-        for key in gateway.store.owners().all().iter() {
-            let right = ReadRight::of_owner(key);
-            rights.push(Right::to_read(AccessRole::Owner, right, &saved.unconfirmed));
-        }
-        for key in &moderator.admins {
-            rights.push(Right::new(AccessRole::Admin, key.npub()));
-        }
-        let mut listed = moderator.access.configured_keys().clone();
-        listed.extend(saved.listed.keys());
-        for key in listed.difference(&saved.banned) {
-            rights.push(Right::new(AccessRole::Listed, key.npub()));
-        }
-        for topic in gateway.store.joined_topics().private().await? {
-            for (id, name) in saved_members(&topic) {
-                let member = Right::new(AccessRole::Member, id);
-                rights.push(Right { topic: Some(topic.name.clone()), detail: name, ..member });
-            }
-        }
-        for topic in gateway.private.names() {
-            for key in gateway.private.readers(&topic) {
-                let right = ReadRight::in_topic(&topic, key.npub());
-                rights.push(Right::to_read(AccessRole::Reader, right, &saved.unconfirmed));
-            }
-        }
-        for right in saved.sites {
-            let is_key = PublicKey::from_text(&right.holder).is_some();
-            let role = if is_key { AccessRole::Guest } else { AccessRole::Site };
-            rights.push(Right::to_read(role, right, &saved.unconfirmed));
-        }
+        let mut rights = client_rights(gateway);
+        rights.extend(member_rights(gateway).await?);
+        rights.extend(moderator_rights(gateway).await?);
         rights.extend(plugin_rights(gateway).await?);
+        rights.sort_by_key(|right| right.role);
         Ok(Self { rights })
     }
 
@@ -109,11 +102,8 @@ impl Rights {
             return "no owners, listed keys, private topics or plugins with grants\n".to_owned();
         }
         let rows = Vec::from_iter(self.rights.iter().map(|right| {
-            let note =
-                if right.unconfirmed { Some("unconfirmed") } else { right.detail.as_deref() };
-            let topic = right.topic.as_ref().map(TopicName::as_str);
-            let [topic, note] = [topic, note].map(|text| text.unwrap_or_default().to_owned());
-            vec![plain(right.role), topic, right.holder.clone(), note]
+            let topic = right.topic.as_ref().map_or("", TopicName::as_str).to_owned();
+            vec![plain(right.role), topic, right.holder.clone(), right.note()]
         }));
         let mut text = table(&["ROLE", "TOPIC", "HOLDER", "NOTE"], &rows);
         if self.rights.iter().any(|right| right.unconfirmed) {
@@ -121,6 +111,52 @@ impl Rights {
         }
         text
     }
+}
+
+fn client_rights(gateway: &Context) -> Vec<Right> {
+    let snapshot = gateway.rights();
+    let rights = snapshot.all().map(|(right, state)| {
+        let role = match right {
+            rights::Right::Owner(_) => AccessRole::Owner,
+            rights::Right::Admin(_) => AccessRole::Admin,
+            rights::Right::Listed(_) => AccessRole::Listed,
+            rights::Right::Reader(..) => AccessRole::Reader,
+            rights::Right::Guest(..) => AccessRole::Guest,
+            rights::Right::Site(..) | rights::Right::TrustedSite(_) => AccessRole::Site,
+        };
+        Right {
+            topic: right.topic().cloned(),
+            source: snapshot.source(right),
+            ..Right::new(role, right.holder().to_string(), state)
+        }
+    });
+    rights.collect()
+}
+
+async fn member_rights(gateway: &Context) -> Result<Vec<Right>, CommandError> {
+    let moderation = &gateway.core()?.moderation;
+    let mut rights = Vec::new();
+    for topic in gateway.store.joined_topics().private().await? {
+        for (id, name) in saved_members(&topic) {
+            let state = banned_if(PeerId::parse(&id).is_some_and(|id| moderation.bans_peer(&id)));
+            let member = Right::new(AccessRole::Member, id, state);
+            rights.push(Right { topic: Some(topic.name.clone()), detail: name, ..member });
+        }
+    }
+    Ok(rights)
+}
+
+async fn moderator_rights(gateway: &Context) -> Result<Vec<Right>, CommandError> {
+    let dir = gateway.core()?.plugins.dir().to_owned();
+    let chosen = tasks::blocking(move || moderators::all_moderators(&dir)).await?;
+    let problem = moderators::problem(gateway)?;
+
+    let rights = chosen.into_iter().map(|(topic, key)| {
+        let state = banned_if(gateway.rights().is_banned(Ban::Key(key)));
+        let moderator = Right::new(AccessRole::Moderator, key.npub(), state);
+        Right { topic: Some(topic), detail: problem.clone(), ..moderator }
+    });
+    Ok(rights.collect())
 }
 
 async fn plugin_rights(gateway: &Context) -> Result<Vec<Right>, CommandError> {
@@ -134,8 +170,10 @@ async fn plugin_rights(gateway: &Context) -> Result<Vec<Right>, CommandError> {
         } else {
             "disabled".to_owned()
         };
-        rights
-            .push(Right { detail: Some(detail), ..Right::new(AccessRole::Plugin, id.to_owned()) });
+        rights.push(Right {
+            detail: Some(detail),
+            ..Right::new(AccessRole::Plugin, id.to_owned(), RightState::Active)
+        });
     }
     Ok(rights)
 }
@@ -170,7 +208,7 @@ impl Command for AccessConfirm {
     type Reply = Rights;
 
     async fn run(&self, gateway: &Context) -> Result<Rights, CommandError> {
-        gateway.store.confirm_access(None).await?;
+        gateway.core()?.rights.change(RightsChange::Confirm).await?;
         Rights::read(gateway).await
     }
 

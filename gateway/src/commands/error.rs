@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     gossip::{MailboxError, TopicError},
     owners::OwnerError,
-    pipeline::{StoreError, moderation::ChangeError},
+    pipeline::{StoreError, moderation::ChangeError, rights::RightsError},
     protocol::private::mailbox::ConsentError,
     relay::ModeratorError,
     upstream::StreamError,
@@ -74,8 +74,18 @@ impl From<OwnerError> for CommandError {
     fn from(error: OwnerError) -> Self {
         match error {
             OwnerError::Unknown(_) => Self::unknown(error),
+            OwnerError::Rights(error) => error.into(),
             OwnerError::Refused(_) => Self::refused(error),
             OwnerError::Store(_) | OwnerError::Secrets(_) => Self::failed(error),
+        }
+    }
+}
+
+impl From<RightsError> for CommandError {
+    fn from(error: RightsError) -> Self {
+        match error {
+            RightsError::Refused(_) => Self::refused(error),
+            RightsError::Store(_) | RightsError::Unsaved(_) => Self::failed(error),
         }
     }
 }
@@ -86,9 +96,10 @@ impl From<ModeratorError> for CommandError {
             ModeratorError::NoAllowList | ModeratorError::Change(ChangeError::Malformed(..)) => {
                 Self::invalid(error)
             }
-            ModeratorError::Admin
-            | ModeratorError::NotApproved(_)
-            | ModeratorError::Change(ChangeError::Full) => Self::refused(error),
+            ModeratorError::Rights(error) => error.into(),
+            ModeratorError::NotApproved(_) | ModeratorError::Change(ChangeError::Full) => {
+                Self::refused(error)
+            }
             ModeratorError::Change(ChangeError::Store(_))
             | ModeratorError::NotRemoved(_)
             | ModeratorError::Store(_) => Self::failed(error),

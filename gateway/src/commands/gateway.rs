@@ -16,7 +16,7 @@ use crate::{
     },
     owners::OwnerService,
     page::Sessions,
-    pipeline::{PrivateTopics, SecretStore},
+    pipeline::{PrivateTopics, SecretStore, rights::Snapshot},
     problems::Problems,
     protocol::TopicName,
     relay::Moderator,
@@ -54,7 +54,6 @@ pub struct Running {
     pub discovery: DiscoveryConfig,
     pub secrets: SecretsConfig,
     pub sites: Sites,
-    pub trusted_origins: Vec<String>,
     pub phone: Phone,
     /// Whether `tls.listen` has addresses.
     pub has_tls: bool,
@@ -79,6 +78,11 @@ impl Gateway {
 
     pub(super) fn core(&self) -> Result<&GatewayCore, CommandError> {
         Ok(&present(&self.pipeline)?.0)
+    }
+
+    /// Without the pipeline, only those of the configuration.
+    pub(super) fn rights(&self) -> Arc<Snapshot> {
+        self.private.rights().snapshot()
     }
 
     pub(super) fn moderator(&self) -> Result<&Moderator, CommandError> {

@@ -37,8 +37,8 @@ pub(super) async fn to_unban(
     gateway: &Context,
     key: PublicKey,
 ) -> Result<RuleTarget, CommandError> {
-    let (peer, rules) = (PeerId(key.0), gateway.core()?.moderation.rules());
-    match (rules.banned_pubkeys.contains_key(&key), rules.banned_peers.contains_key(&peer)) {
+    let (peer, moderation) = (PeerId(key.0), &gateway.core()?.moderation);
+    match (RuleTarget::Key(key).is_banned(moderation), moderation.bans_peer(&peer)) {
         (true, true) => Err(ambiguous(peer)),
         (true, false) => Ok(RuleTarget::Key(key)),
         (false, true) => Ok(RuleTarget::Peer(peer)),

@@ -6,14 +6,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{Audited, Command, CommandError, Context, Entry, entry, owner::KeyParser};
-use crate::{app::PhoneState, page::Role, protocol::PublicKey};
+use crate::{
+    app::PhoneState,
+    page::Role,
+    pipeline::rights::{Right, RightState},
+    protocol::PublicKey,
+};
 
 pub const ALL: &[Entry] =
     &[entry::<PhoneOn>("[`key`]"), entry::<PhoneOff>(""), entry::<PhoneStatus>("")];
 
 const ADVICE: &str = "Add this relay in an app that accepts ws:// and authenticates (NIP-42), such as \
     Amethyst or Damus.\nNos, Nostrord, Chachi, Flotilla and web clients need wss://; see [tls] in the \
-    configuration.\nWarning: ws:// is not encrypted. Others on this network can read and change the \
+    configuration.\nThe apps of all owners can now read and write every private topic; guests only their own.\n\
+    Warning: ws:// is not encrypted. Others on this network can read and change the \
     traffic, including private topics. Use `nostr-gateway phone off` in networks that you do not trust.";
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -31,11 +37,11 @@ impl PhoneReport {
     async fn read(gateway: &Context) -> Result<Self, CommandError> {
         let state = gateway.running()?.phone.state().await;
         let mut report = Self { state, owners: Vec::new(), unconfirmed: Vec::new() };
-        for key in gateway.store.owners().all().iter() {
-            if gateway.private.is_unconfirmed_owner(key) {
-                report.unconfirmed.push(key.npub());
-            } else {
-                report.owners.push(key.npub());
+        for held in gateway.rights().all() {
+            match held {
+                (Right::Owner(key), RightState::Active) => report.owners.push(key.npub()),
+                (Right::Owner(key), RightState::Unconfirmed) => report.unconfirmed.push(key.npub()),
+                _ => {}
             }
         }
         Ok(report)

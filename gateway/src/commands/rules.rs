@@ -1,19 +1,24 @@
 //! Commands for the operator's bans and exemptions, which NIP-86 changes too.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Audited, Command, CommandError, Context, Entry, Needs, entry,
+    Audited, Command, CommandError, Context, Entry, Needs,
+    access::rights_text,
+    entry,
     events::event_id,
     format::{escaped, table},
     key_or_peer::{self, peer_id},
 };
 use crate::{
     page::Role,
-    pipeline::{Moderation, PeerId},
+    pipeline::{
+        Moderation, PeerId,
+        rights::{Holder, RightsWriter},
+    },
     plural::pluralize,
     protocol::{EventId, Network, PublicKey},
     relay::{MAX_REASON, RuleTarget},
@@ -102,10 +107,17 @@ pub struct Changed {
     was_banned: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     was_allowed: Option<bool>,
+    /// What the key may do now, a line for each right.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rights: Vec<String>,
 }
 
 impl Changed {
-    fn new(target: RuleTarget, already: bool) -> Self {
+    fn new(gateway: &Context, target: RuleTarget, already: bool) -> Self {
+        let rights = match target {
+            RuleTarget::Key(key) => gateway.rights().describe(&Holder::Key(key)),
+            _ => Vec::new(),
+        };
         let target = match target {
             RuleTarget::Key(key) => Target::Key(key),
             RuleTarget::Event(id) => Target::Event(id),
@@ -119,6 +131,7 @@ impl Changed {
             disconnected: None,
             was_banned: None,
             was_allowed: None,
+            rights,
         }
     }
 }
@@ -139,16 +152,9 @@ impl Command for Ban {
         if gateway.gossip().is_ok_and(|gossip| target == RuleTarget::Peer(gossip.endpoint_id())) {
             return Err(CommandError::refused("that is this gateway's own endpoint id"));
         }
-        if let RuleTarget::Key(key) = target
-            && gateway.store.owners().contains(&key)
-        {
-            return Err(CommandError::refused(format!(
-                "{} is an owner, and a ban would delete all its events; remove it from the owners first",
-                key.npub()
-            )));
-        }
-        let before = moderator.moderation.rules();
-        let reply = Changed::new(target, target.is_banned(&before));
+
+        let was_banned = target.is_banned(&moderator.moderation);
+        let was_allowed = target.is_allowed(&moderator.moderation);
         let effects = moderator.ban(gateway.actor, target, reason).await?;
         let disconnected = match (target, gateway.gossip()) {
             (RuleTarget::Peer(peer), Ok(gossip)) => gossip.disconnect(peer),
@@ -157,8 +163,8 @@ impl Command for Ban {
         Ok(Changed {
             deleted: Some(effects.deleted),
             disconnected: Some(disconnected as u64),
-            was_allowed: Some(target.is_allowed(&before)),
-            ..reply
+            was_allowed: Some(was_allowed),
+            ..Changed::new(gateway, target, was_banned)
         })
     }
 
@@ -221,12 +227,12 @@ impl Command for Unban {
             (RuleTarget::Peer(peer), Ok(gossip)) => gossip.end_drop(peer),
             _ => false,
         };
-        let is_banned = target.is_banned(&moderator.moderation.rules());
+        let is_banned = target.is_banned(&moderator.moderation);
         if is_banned {
             moderator.unban(gateway.actor, target).await?;
             fetch_mail_again(gateway).await?;
         }
-        Ok(Changed::new(target, !is_banned && !was_dropped))
+        Ok(Changed::new(gateway, target, !is_banned && !was_dropped))
     }
 
     fn audit(&self, _: Option<&Changed>) -> Audited {
@@ -235,6 +241,10 @@ impl Command for Unban {
 
     fn page_role(&self) -> Option<Role> {
         Some(Role::Operator)
+    }
+
+    fn advice(&self, reply: &Changed) -> Option<String> {
+        rights_text(&reply.rights)
     }
 
     fn text(&self, Changed { target, already, .. }: &Changed) -> String {
@@ -252,17 +262,22 @@ impl Command for Allow {
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
         let (moderator, (target, reason)) = (gateway.moderator()?, self.0.check()?);
-        let before = moderator.moderation.rules();
+        let was_banned = target.is_banned(&moderator.moderation);
+        let was_allowed = target.is_allowed(&moderator.moderation);
+
         moderator.allow(gateway.actor, target, reason).await?;
-        if target.is_banned(&before) {
+        if was_banned {
             fetch_mail_again(gateway).await?;
         }
-        let was_banned = Some(target.is_banned(&before));
-        Ok(Changed { was_banned, ..Changed::new(target, target.is_allowed(&before)) })
+        Ok(Changed { was_banned: Some(was_banned), ..Changed::new(gateway, target, was_allowed) })
     }
 
     fn audit(&self, _: Option<&Changed>) -> Audited {
         None
+    }
+
+    fn advice(&self, reply: &Changed) -> Option<String> {
+        rights_text(&reply.rights)
     }
 
     fn text(&self, Changed { target, was_banned, .. }: &Changed) -> String {
@@ -285,16 +300,20 @@ impl Command for Unallow {
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
         let (moderator, (target, _)) = (gateway.moderator()?, self.0.check()?);
-        let is_allowed = target.is_allowed(&moderator.moderation.rules());
+        let is_allowed = target.is_allowed(&moderator.moderation);
         // The moderator has the error for addresses and peers.
         if is_allowed || matches!(target, RuleTarget::Address(_) | RuleTarget::Peer(_)) {
             moderator.unallow(gateway.actor, target).await?;
         }
-        Ok(Changed::new(target, !is_allowed))
+        Ok(Changed::new(gateway, target, !is_allowed))
     }
 
     fn audit(&self, _: Option<&Changed>) -> Audited {
         None
+    }
+
+    fn advice(&self, reply: &Changed) -> Option<String> {
+        rights_text(&reply.rights)
     }
 
     fn text(&self, Changed { target, already, .. }: &Changed) -> String {
@@ -331,10 +350,11 @@ struct Listed {
     reason: Arc<str>,
 }
 
-fn listed<T: Copy>(target: fn(T) -> Target, list: &BTreeMap<T, Arc<str>>) -> Vec<Listed> {
-    list.iter()
-        .map(|(item, reason)| Listed { target: target(*item), reason: reason.clone() })
-        .collect()
+fn listed<'r, T: Copy + 'r>(
+    target: fn(T) -> Target,
+    list: impl Iterator<Item = (&'r T, &'r Arc<str>)>,
+) -> Vec<Listed> {
+    list.map(|(item, reason)| Listed { target: target(*item), reason: reason.clone() }).collect()
 }
 
 impl Command for Banned {
@@ -345,19 +365,26 @@ impl Command for Banned {
     async fn run(&self, gateway: &Context) -> Result<RuleLists, CommandError> {
         let rules = match gateway.core() {
             Ok(core) => core.moderation.rules(),
-            Err(_) => Moderation::load(Box::new(gateway.store.moderation())).await?.rules(),
+            Err(_) => {
+                let (store, rights) = (&gateway.store, gateway.private.rights());
+                RightsWriter::load(rights.clone(), store.rights_tables(), Default::default())
+                    .await?;
+                Moderation::load(Box::new(store.moderation()), rights.clone()).await?.rules()
+            }
         };
+
+        let rights = gateway.rights();
         Ok(RuleLists {
-            banned: listed(Target::Key, &rules.banned_pubkeys),
-            banned_events: listed(Target::Event, &rules.banned_events),
-            banned_addresses: listed(Target::Address, &rules.blocked_ips),
+            banned: listed(Target::Key, rights.banned_keys()),
+            banned_events: listed(Target::Event, rules.banned_events.iter()),
+            banned_addresses: listed(Target::Address, rights.banned_addresses()),
             banned_peers: listed(
                 |peer: PeerId| Target::Peer(peer.to_string()),
-                &rules.banned_peers,
+                rules.banned_peers.iter(),
             ),
             banned_kinds: rules.disallowed_kinds.keys().copied().collect(),
-            allowed: listed(Target::Key, &rules.allowed_pubkeys),
-            allowed_events: listed(Target::Event, &rules.allowed_events),
+            allowed: listed(Target::Key, rights.allowed_keys()),
+            allowed_events: listed(Target::Event, rules.allowed_events.iter()),
             allowed_kinds: rules.allowed_kinds.keys().copied().collect(),
         })
     }

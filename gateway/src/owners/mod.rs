@@ -28,7 +28,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     gossip::{Gossip, config::EndpointConfig},
-    pipeline::{ReadRight, Routing, SecretError, SecretStore, StoreError, config::SharedAuthors},
+    pipeline::{
+        Routing, SecretError, SecretStore, StoreError,
+        config::SharedAuthors,
+        rights::{Right, RightsChange, RightsError, RightsWriter},
+    },
     protocol::{OwnUrls, PublicKey},
     store::Store,
     tasks::Tasks,
@@ -42,13 +46,9 @@ use relay_lists::address_rules;
 pub use report::{DeliveryStatus, EventLocation, OwnerStatus, SharingStatus, TopicReach};
 pub use waits::{WaitStatus, WaitingEvents};
 
-/// Each owner costs retention some work in every round.
-const MAX_OWNERS: usize = 100;
-
 /// Settings and parts for [`OwnerService::start`].
 pub struct OwnerSetup {
-    /// `relay.owners`.
-    pub configured: Vec<PublicKey>,
+    pub rights: Arc<RightsWriter>,
     pub from: SharedAuthors,
     pub store_protected: bool,
     pub inbox: InboxConfig,
@@ -72,7 +72,6 @@ pub struct OwnerService {
     outbox: Mutex<Arc<Outbox>>,
     clients: Mutex<clients::KnownClients>,
     stats: Mutex<report::SharingStats>,
-    /// Its lock also serializes changes of owners.
     inboxes: tokio::sync::Mutex<inboxes::Inboxes>,
     /// Wake the tasks for held events, deliveries and inboxes.
     clients_changed: Notify,
@@ -91,6 +90,8 @@ pub enum OwnerError {
     Unknown(String),
     #[error("{0}")]
     Refused(String),
+    #[error(transparent)]
+    Rights(#[from] RightsError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -170,30 +171,20 @@ impl OwnerService {
 
     /// Adds an owner, or confirms one after a restore. Returns whether it was one already.
     pub async fn add(&self, key: PublicKey) -> Result<bool, OwnerError> {
-        let _lock = self.inboxes.lock().await;
-        let OwnerSetup { store, configured, .. } = &self.setup;
-        store.confirm_access(Some(ReadRight::of_owner(&key))).await?;
-        let owners = store.owners().all();
-        if owners.contains(&key) {
-            return Ok(true);
-        }
-        if owners.len() >= MAX_OWNERS {
-            return Err(OwnerError::Refused(format!("a gateway has at most {MAX_OWNERS} owners")));
-        }
-        store.save_owner(key, true, configured).await?;
-        Ok(false)
+        let was_owner = self.setup.store.owners().contains(&key);
+        self.setup.rights.change(RightsChange::grant(Right::Owner(key))).await?;
+        Ok(was_owner)
     }
 
     /// Removes an owner, and closes their inbox.
     pub async fn remove(&self, key: PublicKey) -> Result<(), OwnerError> {
-        let OwnerSetup { store, configured, .. } = &self.setup;
-        if configured.contains(&key) {
-            let why = format!("{} is in relay.owners; remove it there and restart", key.npub());
-            return Err(OwnerError::Refused(why));
-        }
-        self.close_inbox(key).await?;
-        let _lock = self.inboxes.lock().await;
-        Ok(store.save_owner(key, false, configured).await?)
+        let revocation = RightsChange::Revoke(Right::Owner(key));
+        self.setup.rights.check(revocation.clone())?;
+
+        // The right ends even if the inbox cannot be closed.
+        let closed = self.close_inbox(key).await;
+        self.setup.rights.change(revocation).await?;
+        closed.map(drop)
     }
 
     /// Checks that the key is an owner's. Without one, returns the only owner.

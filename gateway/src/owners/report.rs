@@ -13,7 +13,11 @@ use super::{
 use crate::{
     clock::unix_now,
     gossip::MailReach,
-    pipeline::{Audience, ClientApp, LocalReason, Remark, StoreError, files::named_by},
+    pipeline::{
+        Audience, ClientApp, LocalReason, Remark, StoreError,
+        files::named_by,
+        rights::{Right, Source},
+    },
     protocol::{Event, EventId, PublicKey, TopicName},
     store::owners::{
         client_facts::ClientFact,
@@ -304,7 +308,8 @@ impl OwnerService {
             owners.push(OwnerStatus {
                 npub: owner.npub(),
                 pubkey: *owner,
-                configured: self.setup.configured.contains(owner),
+                configured: self.setup.rights.rights().snapshot().source(&Right::Owner(*owner))
+                    == Some(Source::Config),
                 inbox,
                 unfetched_messages: self.setup.store.count_unfetched(*owner).await?,
                 shrunk,

@@ -3,7 +3,6 @@
 //! Each part reports its own as a [`ProblemSource`]. The list adds what no part can know: since when a problem
 //! has lasted, whether that is long enough to mention it, and whether the machine is simply offline.
 
-mod access;
 pub mod clock;
 mod list;
 mod settings;
@@ -13,7 +12,6 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use tokio::{sync::Mutex, time::Instant};
 
-pub use access::UnconfirmedAccess;
 pub use list::Internet;
 pub use settings::{SharedDrafts, TunnelWarning};
 

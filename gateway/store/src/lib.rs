@@ -37,7 +37,6 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests read and damage files"))]
 
-pub mod access;
 mod accounts;
 mod audience;
 pub mod backup;
@@ -71,7 +70,6 @@ pub mod restore;
 pub mod restore_rules;
 mod review_queue;
 mod search;
-mod sites;
 pub mod sqlite;
 mod start;
 mod stream_retries;

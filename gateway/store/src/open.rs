@@ -25,8 +25,6 @@ use super::{
 pub enum OpenError {
     #[error("cannot open the database {}: {why}", path.display())]
     Database { path: PathBuf, why: String },
-    #[error("cannot load the owners: {0}")]
-    Owners(StoreError),
 }
 
 impl OpenError {

@@ -7,7 +7,6 @@ use nostr_gateway_pipeline::{
     budget::{BudgetConfig, BudgetLimits, TopicBudgetConfig},
     metrics::Metrics,
 };
-use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
 
@@ -39,9 +38,6 @@ const WRITE_QUEUE: usize = MAX_IN_FLIGHT;
 /// The owners, budgets and private topics of a store. The default has none, for a store without a pipeline.
 #[derive(Default)]
 pub struct StoreSetup<'a> {
-    /// `relay.owners`; those added by command are in the database. With `None`, the saved owners are neither
-    /// read nor changed, so that a damaged database can still be exported.
-    pub owners: Option<&'a [PublicKey]>,
     pub budgets: Option<(&'a BudgetConfig, &'a [TopicBudgetConfig])>,
     /// If one becomes public, its earlier events stay private.
     pub private: PrivateTopics,
@@ -63,9 +59,6 @@ impl Store {
         store.private = setup.private;
         if let Some((budget, topics)) = setup.budgets {
             store.memory.budgets.configure(BudgetLimits::new(budget, topics, disk_size(data_dir)));
-        }
-        if let Some(configured) = setup.owners {
-            store.load_owners(configured).await.map_err(OpenError::Owners)?;
         }
         Ok(store)
     }

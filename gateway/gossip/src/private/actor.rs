@@ -116,7 +116,7 @@ impl PrivateTopicActor {
         let mut restarts = parts.state.search.restarts();
         let mut callers = private_topic.caller.subscribe();
         let mut call_at = Instant::now();
-        let mut access_changes = private_topic.topics.changes();
+        let mut access_changes = private_topic.topics.rights().changes();
         let mut writers = WriterRecorder::new(private_topic);
         let mut introductions = PendingIntroductions::default();
         introductions.update(private_topic);

@@ -46,9 +46,10 @@ impl Readers {
 impl PrivateTopic {
     pub(super) fn own_readers(&self) -> Readers {
         let name = self.name();
+        let rights = self.topics.rights().snapshot();
         let readers = Readers {
-            guests: self.topics.guests(name).iter().map(PublicKey::npub).collect(),
-            readers: self.topics.readers(name).iter().map(PublicKey::npub).collect(),
+            guests: rights.guests(name).iter().map(PublicKey::npub).collect(),
+            readers: rights.readers(name).iter().map(PublicKey::npub).collect(),
             unlisted: 0,
             is_open: self.topics.way_out(name) == WayOut::Replicas,
         };

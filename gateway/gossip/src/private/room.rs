@@ -31,7 +31,11 @@ pub(super) struct WriterRecorder<'t> {
 
 impl<'t> WriterRecorder<'t> {
     pub fn new(topic: &'t PrivateTopic) -> Self {
-        Self { topic, guests: topic.topics.guests(topic.name()), revoked_at: BTreeMap::new() }
+        Self {
+            topic,
+            guests: topic.topics.rights().snapshot().guests(topic.name()),
+            revoked_at: BTreeMap::new(),
+        }
     }
 
     pub fn record(&self, entries: &[LogEntry]) {
@@ -52,7 +56,7 @@ impl<'t> WriterRecorder<'t> {
 
     /// Removes the writers that were guests, and no longer are.
     pub fn remove_former_guests(&mut self, head: Seq) {
-        let guests = self.topic.topics.guests(self.topic.name());
+        let guests = self.topic.topics.rights().snapshot().guests(self.topic.name());
         for former in self.guests.difference(&guests) {
             self.revoked_at.insert(*former, head);
             self.topic.change_writers(|writers| writers.retain(|key| key != former));

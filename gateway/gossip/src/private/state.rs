@@ -253,7 +253,7 @@ impl PrivateTopic {
             return Err(PrivateTopicError::AdminKeyHere);
         }
         // Leaving revokes the guests, so they are no writers after a rejoin.
-        let guests = self.topics.guests(self.name());
+        let guests = self.topics.rights().snapshot().guests(self.name());
         self.change_writers(|writers| writers.retain(|key| !guests.contains(key)));
         self.keep.leave(epochs.open_state()).await?;
         *left = true;

@@ -80,7 +80,11 @@ impl LookupLimiter {
         let is_trusted = client.is_local();
         // Skipping readers for a web page would tell it who they are.
         wanted.retain(|reference| match reference {
-            Reference::Address(at) if is_trusted && self.private.is_reader(&at.author) => false,
+            Reference::Address(at)
+                if is_trusted && self.private.rights().snapshot().is_named_in_topic(&at.author) =>
+            {
+                false
+            }
             _ => !self.asked.contains(reference),
         });
         let room = self.room(client);

@@ -21,7 +21,11 @@ impl Placing<'_> {
                 related.present.as_ref().is_some_and(|present| {
                     let writer = present.writer;
                     let admits = |topic: &TopicName| {
-                        routing.private.admits_writer(topic, event.pubkey, writer)
+                        routing.private.rights().snapshot().admits_writer(
+                            topic,
+                            event.pubkey,
+                            writer,
+                        )
                     };
                     let may_answer = |target: &Placement| {
                         writer.is_some() && target.writer == writer

@@ -80,7 +80,9 @@ codes! {
     TopicNotAccepted = "topic_not_accepted", Serious;
     /// The mailbox of a private topic cannot read or write all its boxes.
     MailboxFailing = "mailbox_failing", Serious;
-    /// Guests, readers, sites or phones cannot read private topics until the operator confirms them.
+    /// A ban or revocation applies, but would not survive a restart.
+    AccessUnsaved = "access_unsaved", Serious;
+    /// Rights that a restore has brought back have no effect until the operator confirms them.
     AccessUnconfirmed = "access_unconfirmed", Serious;
     /// Answers are not shared until a restored private topic has its history.
     AnswersWaiting = "answers_waiting", Serious;

@@ -1,6 +1,6 @@
 //! Tests what a connection is, and what it may read.
 
-use nostr_gateway_pipeline::{Audience, LocalReason, PrivateTopics, Relation, Viewer};
+use nostr_gateway_pipeline::{Audience, LocalReason, Relation, Rights, Viewer, rights::Right};
 use nostr_gateway_protocol::Network;
 
 use super::*;
@@ -22,6 +22,15 @@ fn seen(peer: &str, lines: &[(&'static str, &str)], proxies: &[&str]) -> (String
     let client =
         Client::of(peer.parse::<IpAddr>().unwrap().into(), &headers(lines), &behind(&proxies));
     (client.address.to_string(), client.local)
+}
+
+/// What a client without keys may do, if `https://client.example.org` is a trusted origin.
+fn viewer(client: &Client, uri: &'static str, headers: &HeaderMap, open_drafts: bool) -> Viewer {
+    let access = AccessConfig { open_drafts, ..AccessConfig::default() };
+    let is_program = client.is_local_program(&Uri::from_static(uri), headers, &own());
+    let facts = client.facts(is_program, headers, &access);
+    let rights = Rights::new(access, [Right::TrustedSite("https://client.example.org".to_owned())]);
+    rights::decide(&rights.snapshot(), facts.into(), [].into())
 }
 
 #[test]
@@ -91,9 +100,8 @@ fn proxies_that_do_not_name_their_clients_are_detected() {
 fn only_listed_web_pages_are_trusted() {
     let address = "127.0.0.1".parse().unwrap();
     let local = Client { address, local: true, unnamed: false, is_proxied: false };
-    let origins = ["https://client.example.org".to_owned()];
     let trusted = |client: &Client, lines: &[(&'static str, &str)]| {
-        client.is_trusted(&Uri::from_static("/"), &headers(lines), &origins, &own())
+        viewer(client, "/", &headers(lines), false).is_trusted()
     };
     assert!(trusted(&local, &[]));
     assert!(trusted(&local, &[("origin", "https://client.example.org")]));
@@ -151,9 +159,8 @@ fn web_pages_without_an_origin_header_are_detected() {
         unnamed: false,
         is_proxied: false,
     };
-    let origins = ["https://client.example.org".to_owned()];
     let asks = |uri: &'static str, lines: &[(&'static str, &str)]| {
-        local.is_trusted(&Uri::from_static(uri), &headers(lines), &origins, &own())
+        viewer(&local, uri, &headers(lines), false).is_trusted()
     };
     // Typed by the user, or not sent by a browser.
     assert!(asks("/", &[("sec-fetch-site", "none")]));
@@ -232,13 +239,8 @@ fn listener_address_headers_and_key_decide_what_a_client_reads() {
             (address, local, is_proxied),
             "{case}"
         );
-        let trusted = client.is_trusted(&Uri::from_static("/"), &headers, &[], &own());
         for (is_open, is_author) in [(true, false), (true, true), (false, false)] {
-            let viewer = Viewer::new(
-                client.identity(trusted, &headers, is_open),
-                [].into(),
-                &PrivateTopics::default(),
-            );
+            let viewer = viewer(&client, "/", &headers, !is_open);
             let is = |relation| Ok::<_, ()>(is_author || matches!(relation, Relation::Writer));
             let reads_draft = viewer.may_read(30_024, Audience::Local(LocalReason::Personal), is);
             assert_eq!(

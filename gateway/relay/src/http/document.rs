@@ -24,7 +24,7 @@ pub(super) fn is_requested(headers: &HeaderMap) -> bool {
 /// and the URL of a topic with guests or readers answers it anyway.
 pub(super) fn shows_room(relay: &Relay, scope: &Scope, client: &Client, viewer: &Viewer) -> bool {
     let Scope::Topic(name) = scope else { return false };
-    let may_be_guest = !client.local && relay.private.has_readers(name);
+    let may_be_guest = !client.local && relay.rights.snapshot().has_readers(name);
     relay.private.room(name).is_some() && (viewer.may_read_topic(name) || may_be_guest)
 }
 
@@ -35,10 +35,11 @@ pub(super) fn answer(
     variant: Variant,
 ) -> Answer {
     let Variant { notice, owners_only, shows_room } = variant;
+    let rights = relay.rights.snapshot();
     let about = nip11::About {
         config: &relay.config,
         limits: &relay.limits,
-        access: &relay.access,
+        access: rights.access(),
         rules: &relay.moderation.rules(),
         notice,
         shares_events: relay.root.is_connected(),

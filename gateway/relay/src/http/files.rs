@@ -10,15 +10,15 @@ use hyper::{
     header::{HOST, HeaderValue, ORIGIN, REFERER, USER_AGENT},
 };
 use nostr_gateway_pipeline::{
-    Identity, Role, Viewer, WayOut,
-    files::{FileClient, FileRights, hash_in},
+    files::{FileClient, hash_in},
+    rights::{self, Resource, file_rights},
 };
-use nostr_gateway_protocol::{PublicKey, TopicName};
+use nostr_gateway_protocol::TopicName;
 use url::Url;
 
-use super::{Answer, refusal, rights::RequestRights, with_cors};
+use super::{Answer, phone, refusal, requester::Requester, with_cors};
 use crate::{
-    Action, Relay,
+    Relay,
     forwarded::{Accepted, Client, ListenerKind},
 };
 
@@ -52,17 +52,20 @@ pub(crate) async fn answer(
     if let Some(origin) = implied_origin(request.headers()) {
         request.headers_mut().entry(ORIGIN).or_insert(origin);
     }
-    let rights = RequestRights::of(&client, accepted.listener, &request, &relay);
-    let is_own_page = rights.is_own_page();
-    let requester = Requester {
-        relay: relay.clone(),
-        identity: rights.identity,
-        is_phone: accepted.listener == ListenerKind::Phone,
-        is_own_page,
+
+    let facts = if accepted.listener == ListenerKind::Phone {
+        let is_app = !request.headers().contains_key(ORIGIN);
+        phone::facts(client, is_app, request.headers(), &relay)
+    } else {
+        Requester::of(&client, &request, &relay).facts
     };
+    let facts = Arc::new(rights::Client { resource: Resource::Files, ..facts });
+
+    // The key is known only when the crate `files` has verified the token.
+    let rights = relay.rights.clone();
     let client = FileClient {
-        rights: Box::new(move |key| requester.rights_with(key)),
-        is_own_page,
+        is_own_page: facts.is_own_page,
+        rights: Box::new(move |key| file_rights(&rights.snapshot(), facts.clone(), key)),
         link_topics,
         own_urls: relay.own_urls.clone(),
         base_url: base_url(&client, accepted.listener, request.headers(), &relay),
@@ -92,7 +95,10 @@ fn link_topics(client: &Client, headers: &HeaderMap, relay: &Relay) -> BTreeSet<
         return BTreeSet::new();
     }
     let site = headers.get(ORIGIN).cloned().or_else(|| referring_site(headers));
-    relay.private.allowing_site(site.as_ref().map(|site| site.to_str().unwrap_or_default()))
+    relay
+        .rights
+        .snapshot()
+        .topics_of_site(site.as_ref().map(|site| site.to_str().unwrap_or_default()))
 }
 
 fn referring_site(headers: &HeaderMap) -> Option<HeaderValue> {
@@ -113,60 +119,4 @@ fn implied_origin(headers: &HeaderMap) -> Option<HeaderValue> {
         return Some(HeaderValue::from_static("null"));
     }
     None
-}
-
-/// The client of one request. Its key is known only when the crate `files` has verified its token.
-struct Requester {
-    relay: Arc<Relay>,
-    identity: Identity,
-    /// It uses the port for phones.
-    is_phone: bool,
-    is_own_page: bool,
-}
-
-impl Requester {
-    /// The rights that a websocket with this key would have to the notes of private topics.
-    fn rights_with(&self, key: Option<PublicKey>) -> FileRights {
-        let relay = &self.relay;
-        let is_owners_phone = self.is_phone && key.is_some_and(|key| relay.serves_phone_of(&key));
-        let identity = if is_owners_phone && self.identity.role == Role::Remote {
-            Role::Program.into()
-        } else {
-            self.identity.clone()
-        };
-        let key = key.filter(|key| !relay.moderation.rules().banned_pubkeys.contains_key(key));
-        let viewer = Viewer::new(identity, key.into_iter().collect(), &relay.private);
-        let is_allowed = |action| {
-            if self.is_phone {
-                // That port serves only owners and guests, whatever the access rules are.
-                is_owners_phone
-            } else {
-                // The gateway's own page needs no check: if there are access rules, it has already signed in.
-                self.is_own_page || relay.access.refusal(&viewer, action).is_none()
-            }
-        };
-        let may_read = is_allowed(Action::Read);
-        let may_write = is_allowed(Action::Write);
-
-        let mut topics = BTreeSet::new();
-        let mut is_member = false;
-        for topic in viewer.private_topics().iter() {
-            let is_guest = key.is_some_and(|key| relay.private.is_guest(topic, &key));
-            if may_read || is_guest {
-                topics.insert(topic.clone());
-            }
-            // Every client may write to a topic of replicas, so write access to such a topic gives no right to upload.
-            if (may_write || is_guest) && relay.private.way_out(topic) != WayOut::Replicas {
-                is_member = true;
-            }
-        }
-        let is_owner = key.is_some_and(|key| relay.owners.contains(&key));
-        let is_trusted_writer = viewer.is_trusted() && may_write;
-        FileRights {
-            topics,
-            is_trusted: viewer.is_trusted() && may_read,
-            may_upload: key.is_some() && (is_owner || is_member || is_trusted_writer),
-            is_owner,
-        }
-    }
 }

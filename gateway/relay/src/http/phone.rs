@@ -8,7 +8,10 @@ use hyper::{
     body::Incoming,
     header::{HeaderValue, ORIGIN},
 };
-use nostr_gateway_pipeline::{Scope, SharedViewer};
+use nostr_gateway_pipeline::{
+    Scope,
+    rights::{self, CloseCause, Listener},
+};
 use nostr_gateway_protocol::{OwnUrls, TopicName};
 use nostr_gateway_sys::tasks::Tasks;
 use tokio::sync::OwnedSemaphorePermit;
@@ -23,7 +26,7 @@ use super::{
 use crate::{
     Relay,
     forwarded::Client,
-    session::{self, ClientInfo},
+    session::{self, ClientInfo, Closers},
 };
 
 /// Answers one request. `off` ends the session of an upgraded connection.
@@ -35,7 +38,7 @@ pub(crate) fn answer(
     off: CancellationToken,
     tasks: &Tasks,
 ) -> Answer {
-    if relay.moderation.blocks(address) {
+    if relay.rights.snapshot().blocks(address) {
         return blocked(&relay);
     }
     if let Err(reason) = relay.rates.request(address) {
@@ -81,18 +84,31 @@ pub(crate) fn answer(
             std::net::SocketAddr::new(here.ip().to_canonical(), here.port())
         ))
     });
-    let is_app = is_app(headers, &urls, &relay);
+
     let remote = Client {
         address,
         local: false,
         unnamed: false,
         is_proxied: crate::forwarded::is_forwarded(headers),
     };
-    // The rights of a local client. The session uses them only after an owner has authenticated.
-    let local = Client { local: true, ..remote };
-    let queries = local.for_queries(connection, is_app, headers);
-    let viewer = SharedViewer::new(queries, local.identity(is_app, headers, false), &relay.private)
-        .with_request(urls, super::client_headers(headers));
+    let facts = facts(remote, is_app(headers, &urls), headers, &relay);
+
+    // Only owners and guests get as far as a query, so they are scheduled like clients on this machine.
+    let as_local = rights::Client { listener: Listener::Local, ..facts.clone() };
+    let is_trusted = relay.viewer_without_keys(&as_local).is_trusted();
+    let facts = rights::Client {
+        resource: scope.clone().into(),
+        queries: Some(
+            Client { local: true, ..remote }.for_queries(connection, is_trusted, headers),
+        ),
+        urls,
+        headers: Some(super::client_headers(headers).into()),
+        ..facts
+    };
+    let viewer = relay.rights.connect(facts, tasks.token().child_token());
+
+    let mut closers = Closers::default();
+    closers.add(off.cancelled_owned(), CloseCause::PhoneOff);
     let client = ClientInfo {
         connection,
         address,
@@ -100,14 +116,26 @@ pub(crate) fn answer(
         scope,
         is_unjoined: false,
         app: remote.app(headers),
-        visit: None,
+        closers,
         rates,
     };
-    let shutdown = tasks.token().clone();
-    spawn_session(request, answer, client, relay, tasks, move |stream, client, relay| async move {
+    spawn_session(request, client, relay, tasks, move |stream, client, relay| async move {
         let _permit = permit;
-        Box::pin(session::run_for_owner(stream, client, relay, shutdown, off)).await;
-    })
+        Box::pin(session::run_for_owner(stream, client, relay)).await;
+    });
+    answer
+}
+
+/// What the rights of a client of this port depend on. With an owner's key, it is like one on this machine.
+pub(super) fn facts(
+    client: Client,
+    is_app: bool,
+    headers: &HeaderMap,
+    relay: &Relay,
+) -> rights::Client {
+    let local = Client { local: true, ..client };
+    let facts = local.facts(is_app, headers, relay.rights.snapshot().access());
+    rights::Client { listener: Listener::Phone, ..facts }
 }
 
 /// The names of this machine in a home network.
@@ -120,14 +148,11 @@ fn host_names() -> impl Iterator<Item = String> {
         .chain([full])
 }
 
-/// Whether the client is an app and not a web page, or a page that counts as one. Some websocket libraries
+/// Whether the client is an app and not a web page. Some websocket libraries
 /// send the relay's own address as `Origin`, which no page has, because this port serves none.
-fn is_app(headers: &HeaderMap, here: &OwnUrls, relay: &Relay) -> bool {
-    let is_trusted = |origin: &HeaderValue| {
-        origin.to_str().is_ok_and(|origin| {
-            relay.config.trusted_origins.iter().any(|trusted| trusted == origin)
-                || here.contains(&origin.replacen("http", "ws", 1))
-        })
+fn is_app(headers: &HeaderMap, here: &OwnUrls) -> bool {
+    let is_here = |origin: &HeaderValue| {
+        origin.to_str().is_ok_and(|origin| here.contains(&origin.replacen("http", "ws", 1)))
     };
-    headers.get_all(ORIGIN).iter().all(is_trusted)
+    headers.get_all(ORIGIN).iter().all(is_here)
 }

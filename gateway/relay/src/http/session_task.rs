@@ -1,34 +1,29 @@
 //! Starts the task of a websocket session, for all ports.
 
-use std::{io, pin::pin, sync::Arc};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use hyper::{Request, body::Incoming, upgrade::Upgraded};
+use nostr_gateway_pipeline::SharedViewer;
 use nostr_gateway_sys::tasks::Tasks;
 use tracing::Instrument;
 
-use super::{Answer, blocked};
 use crate::{Relay, client_stream::ClientStream, metered_stream::Metered, session::ClientInfo};
 
-/// Registers a connection, and spawns the task that runs `serve` after the upgrade, until a ban or block ends it.
-/// Returns `answer`, unless the address has been blocked since the request.
+/// How long a client that has lost its right can keep its connection by not reading.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Spawns the task that runs `serve` after the upgrade.
 pub(super) fn spawn_session<S, F>(
     mut request: Request<Incoming>,
-    answer: Answer,
     client: ClientInfo,
     relay: Arc<Relay>,
     tasks: &Tasks,
     serve: S,
-) -> Answer
-where
+) where
     S: FnOnce(Box<Metered<ClientStream>>, Box<ClientInfo>, Arc<Relay>) -> F + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
-    // Registered before the check: a later block finds it in the registry, an earlier one is found here.
-    let guard =
-        relay.connections.register(client.connection, client.address, client.viewer.clone());
-    if relay.moderation.blocks(client.address) {
-        return blocked(&relay);
-    }
+    let viewer = client.viewer.clone();
     let span = tracing::debug_span!("conn", id = client.connection);
     // Boxed to keep the session's future small.
     let client = Box::new(client);
@@ -39,10 +34,8 @@ where
                 let session = pin!(serve(stream, client, relay));
                 tokio::select! {
                     biased;
-                    () = guard.end.cancelled() => {
-                        tracing::debug!("closed the connection of a banned client");
-                    }
                     () = session => {}
+                    () = overdue(&viewer) => tracing::debug!("dropped a connection that did not close"),
                 }
             }
             Ok(Err(error)) => tracing::error!(%error, "cannot take over the connection"),
@@ -50,7 +43,16 @@ where
         }
     };
     tasks.spawn("session", task.instrument(span));
-    answer
+}
+
+/// Completes when a connection should have closed for the loss of a right. A shutdown has its own deadline.
+async fn overdue(viewer: &SharedViewer) {
+    viewer.token().cancelled().await;
+    match viewer.close_cause() {
+        // Boxed to keep the session's future small.
+        Some(_) => Box::pin(tokio::time::sleep(CLOSE_TIMEOUT)).await,
+        None => std::future::pending().await,
+    }
 }
 
 fn metered(upgraded: Upgraded, relay: &Relay) -> io::Result<Box<Metered<ClientStream>>> {

@@ -25,7 +25,7 @@ pub(super) fn check(
     if !client.is_proxied || request.uri().path() == "/health" {
         return None;
     }
-    let is_refused = !relay.access.is_set();
+    let is_refused = !relay.rights.snapshot().access().is_set();
     // Visitors cannot pass for local if their proxy adds a header, or connects from `relay.trusted_proxies`.
     let is_covered =
         is_forwarded(request.headers()) || (client.unnamed && relay.config.proxy_listen.is_empty());

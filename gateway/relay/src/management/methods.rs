@@ -1,16 +1,16 @@
 //! Methods of the management API (NIP-86).
 
-use std::{collections::BTreeMap, error::Error, fmt::Display, net::IpAddr, sync::Arc};
+use std::{error::Error, fmt::Display, net::IpAddr, sync::Arc};
 
 use nostr_gateway_pipeline::{
     audit::Actor,
-    moderation::{Change, ChangeError, RuleList},
+    moderation::{Change, RuleList},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::params::Params;
-use crate::{Moderator, RuleTarget};
+use crate::{Moderator, ModeratorError, RuleTarget};
 
 /// Maximum length of a relay's name and description, in bytes.
 const MAX_NAME: usize = 256;
@@ -75,17 +75,18 @@ impl AdminRequest<'_> {
     /// Carries out the request. The error text is sent to the admin.
     pub async fn call(&self, call: &Call) -> Result<Value, String> {
         let rules = self.moderator.moderation.rules();
+        let rights = self.moderator.snapshot();
         match call.method.as_str() {
             "supportedmethods" => Ok(METHODS
                 .iter()
                 .filter(|method| **method != "supportedmethods")
                 .copied()
                 .collect()),
-            "listbannedpubkeys" => Ok(listed("pubkey", &rules.banned_pubkeys)),
-            "listallowedpubkeys" => Ok(listed("pubkey", &rules.allowed_pubkeys)),
-            "listbannedevents" => Ok(listed("id", &rules.banned_events)),
-            "listallowedevents" => Ok(listed("id", &rules.allowed_events)),
-            "listblockedips" => Ok(listed("ip", &rules.blocked_ips)),
+            "listbannedpubkeys" => Ok(listed("pubkey", rights.banned_keys())),
+            "listallowedpubkeys" => Ok(listed("pubkey", rights.allowed_keys())),
+            "listbannedevents" => Ok(listed("id", rules.banned_events.iter())),
+            "listallowedevents" => Ok(listed("id", rules.allowed_events.iter())),
+            "listblockedips" => Ok(listed("ip", rights.banned_addresses())),
             "listallowedkinds" => Ok(rules.allowed_kinds.keys().copied().collect()),
             "listdisallowedkinds" => Ok(rules.disallowed_kinds.keys().copied().collect()),
             "listeventsneedingmoderation" => {
@@ -160,7 +161,7 @@ impl AdminRequest<'_> {
     }
 
     /// Overrides a value of the configuration. An empty text restores it.
-    async fn rename(&self, field: &str, value: String) -> Result<(), ChangeError> {
+    async fn rename(&self, field: &str, value: String) -> Result<(), ModeratorError> {
         let change = if value.is_empty() {
             Change::taking(field, &[RuleList::Relay])
         } else {
@@ -171,8 +172,8 @@ impl AdminRequest<'_> {
 }
 
 /// Formats a list as in NIP-86: `[{"pubkey": …, "reason": …}, …]`.
-fn listed<K: Display>(name: &str, entries: &BTreeMap<K, Arc<str>>) -> Value {
-    let entries = entries.iter().map(|(key, reason)| {
+fn listed<'r>(name: &str, entries: impl Iterator<Item = (impl Display, &'r Arc<str>)>) -> Value {
+    let entries = entries.map(|(key, reason)| {
         let mut entry = json!({ name: key.to_string() });
         if !reason.is_empty() {
             entry["reason"] = (**reason).into();
@@ -184,11 +185,16 @@ fn listed<K: Display>(name: &str, entries: &BTreeMap<K, Arc<str>>) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]
     fn lists_are_written_as_in_nip_86() {
         let entries = BTreeMap::from([(1, Arc::from("spam")), (2, Arc::from(""))]);
-        assert_eq!(listed("id", &entries), json!([{"id": "1", "reason": "spam"}, {"id": "2"}]));
+        assert_eq!(
+            listed("id", entries.iter()),
+            json!([{"id": "1", "reason": "spam"}, {"id": "2"}])
+        );
     }
 }

@@ -15,7 +15,10 @@ use hyper::{
     body::Incoming,
     header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE},
 };
-use nostr_gateway_pipeline::audit::Actor;
+use nostr_gateway_pipeline::{
+    audit::Actor,
+    rights::{Right, RightState},
+};
 use nostr_gateway_protocol::{PublicKey, VerifiedEvent};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use serde_json::{Value, json};
@@ -44,7 +47,7 @@ pub struct Management {
 impl Management {
     /// `None` if there are no admins.
     pub fn new(moderator: Arc<Moderator>) -> Option<Self> {
-        let has_admins = !moderator.admins.is_empty();
+        let has_admins = moderator.snapshot().has_admins();
         has_admins.then(|| Self {
             moderator,
             replays: Replays::default(),
@@ -128,8 +131,15 @@ impl Management {
             Ok(Err(error)) => return Err(unauthorized(&error.to_string())),
             Err(_) => return Err(unauthorized("the signature could not be checked")),
         };
-        if !self.moderator.admins.contains(&event.pubkey) {
-            let why = "this key is not an admin of this relay (relay.admins)";
+        let refusal = match self.moderator.snapshot().state(&Right::Admin(event.pubkey)) {
+            Some(RightState::Active) => None,
+            Some(RightState::Unconfirmed) => {
+                Some("the gateway was restored; its operator must run `access confirm`")
+            }
+            Some(RightState::Banned) => Some("this key is banned"),
+            None => Some("this key is not an admin of this relay (relay.admins)"),
+        };
+        if let Some(why) = refusal {
             return Err((StatusCode::FORBIDDEN, why.to_owned()));
         }
         // Only events of admins are remembered, so other clients cannot fill the memory.

@@ -4,7 +4,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, OptionFuture},
 };
-use nostr_gateway_pipeline::{Role, Scope, WayOut};
+use nostr_gateway_pipeline::{Role, Scope, WayOut, rights::Action};
 use nostr_gateway_protocol::{
     Event, EventId, Filter, OwnUrls, Prefix, PublicKey, Reason, VerifiedEvent, client_message, hex,
     kinds,
@@ -12,7 +12,7 @@ use nostr_gateway_protocol::{
 use nostr_gateway_sys::{clock::unix_now, tasks};
 
 use super::{CompletedTask, Session, SessionEnd};
-use crate::{Action, not_joined};
+use crate::not_joined;
 
 /// Keys per connection.
 const MAX_KEYS: usize = 20;
@@ -103,7 +103,10 @@ impl Session {
             let text = format!("a connection authenticates with at most {MAX_KEYS} keys");
             return Err(Reason::new(Prefix::RateLimited, text));
         }
-        self.viewer.add_key(key);
+        if !self.viewer.add_key(key) {
+            return Err(self.refusal_of_phone(&key));
+        }
+
         self.relay.root.authenticated(key);
         self.note_private_use();
         Ok(())
@@ -122,32 +125,20 @@ impl Session {
 
     /// Whether to send the challenge as soon as the client connects.
     pub(super) fn demands_auth(&self) -> bool {
-        self.relay.access.demands_auth()
+        self.relay.rights.snapshot().access().demands_auth()
     }
 
     /// Why this connection may not publish the event, or `None`.
     pub(super) fn refusal_to_write(&self, event: &Event) -> Option<Reason> {
-        let refusal = self.relay.access.refusal_to_publish(&self.viewer.load(), event);
-        refusal.filter(|_| !self.has_guest()).or_else(|| self.refusal_of_topic())
-    }
-
-    /// Whether the key may use the topic of this URL, whatever the access rules say.
-    pub(super) fn is_guest(&self, key: &PublicKey) -> bool {
-        matches!(&self.scope, Scope::Topic(name) if self.relay.private.is_guest(name, key))
-            && !self.relay.moderation.rules().banned_pubkeys.contains_key(key)
-    }
-
-    fn has_guest(&self) -> bool {
-        self.viewer.load().keys().iter().any(|key| self.is_guest(key))
+        let refusal = self.viewer.load().refusal(Action::Write);
+        refusal.filter(|_| event.kind != kinds::VANISH).or_else(|| self.refusal_of_topic())
     }
 
     /// Why this connection may not run this query, or `None`. Queries for nothing but direct messages and
     /// gift wraps (NIP-04, NIP-59) need authentication, as one of the parties that they name.
     pub(super) fn refusal_to_read(&self, filters: &[Filter]) -> Option<Reason> {
-        let refusal = self.relay.access.refusal(&self.viewer.load(), Action::Read);
-        if let Some(reason) =
-            refusal.filter(|_| !self.has_guest()).or_else(|| self.refusal_of_topic())
-        {
+        let refusal = self.viewer.load().refusal(Action::Read);
+        if let Some(reason) = refusal.or_else(|| self.refusal_of_topic()) {
             return Some(reason);
         }
         if !self.relay.reader.can_search() && filters.iter().any(|filter| filter.words().is_some())

@@ -1,9 +1,13 @@
 //! Ends a session: answers the events in flight, and tells the client the reason.
 
-use std::time::Duration;
+use std::{future::poll_fn, task::Poll, time::Duration};
 
-use futures_util::StreamExt;
-use nostr_gateway_pipeline::refusals::{Cause, Grounds};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture};
+use nostr_gateway_pipeline::{
+    Scope, Visit,
+    refusals::{Cause, Grounds},
+    rights::CloseCause,
+};
 use nostr_gateway_protocol::{
     Reason,
     client_message::{self, MessageError},
@@ -16,9 +20,28 @@ use crate::frame_writer::ClientGone;
 /// How long to wait for events in flight when a session ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-const TOPIC_LEFT: &str = "the gateway has left this topic";
-const DISALLOWED: &str = "this site may no longer use this topic";
-const PHONE_OFF: &str = "the gateway no longer serves phones";
+/// What closes a connection besides a change of rights, which its viewer reports. Most connections have none.
+#[derive(Default)]
+pub(crate) struct Closers(Vec<BoxFuture<'static, CloseCause>>);
+
+impl Closers {
+    pub fn add(&mut self, when: impl Future<Output = ()> + Send + 'static, cause: CloseCause) {
+        self.0.push(when.map(move |()| cause).boxed());
+    }
+
+    /// Keeps the visit of a public topic until the gateway leaves that topic.
+    pub fn add_visit(&mut self, visit: Visit) {
+        self.add(async move { visit.left().await }, CloseCause::TopicLeft);
+    }
+
+    /// Completes with the first of them. The session must end then.
+    pub(super) fn next(&mut self) -> impl Future<Output = CloseCause> {
+        poll_fn(|context| {
+            let mut polled = self.0.iter_mut().map(|closer| closer.poll_unpin(context));
+            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+    }
+}
 
 /// Why a session ends.
 pub(super) enum SessionEnd {
@@ -27,14 +50,7 @@ pub(super) enum SessionEnd {
     /// The client does not read, or writing to it failed.
     Gone,
     Stopping,
-    /// The gateway left the topic of the connection's URL.
-    TopicLeft,
-    /// The operator no longer lets this web site use that topic.
-    Disallowed,
-    /// On the port for phones: no owner has authenticated, or the key is no longer an owner's.
-    NotOwner,
-    /// That port was closed.
-    PhoneOff,
+    Closed(CloseCause),
     TooLong,
     Idle,
     Protocol,
@@ -51,6 +67,22 @@ impl From<ClientGone> for SessionEnd {
 }
 
 impl Session {
+    fn text_of(&self, cause: CloseCause) -> &'static str {
+        match cause {
+            CloseCause::Blocked => "your address is blocked",
+            CloseCause::NotOwner => OWNERS_ONLY,
+            CloseCause::Revoked
+                if self.viewer.load().site().is_some() && self.scope != Scope::All =>
+            {
+                "this site may no longer use this topic"
+            }
+            CloseCause::Revoked | CloseCause::Narrowed => "this client may no longer read here",
+            CloseCause::TopicLeft => "the gateway has left this topic",
+            CloseCause::SignedOut => "signed out",
+            CloseCause::PhoneOff => "the gateway no longer serves phones",
+        }
+    }
+
     /// Answers the events in flight, then ends the connection.
     pub(super) async fn finish(&mut self, end: SessionEnd) {
         // Published events are processed to the end, even if the client has already left.
@@ -74,26 +106,14 @@ impl Session {
                 let _ = self.out.flush().await;
                 None
             }
-            // The page's session also stops when it is signed out. The page reconnects after any end.
-            SessionEnd::Stopping if self.app.is_own_page => {
-                Some((CloseCode::Away, "signed out, or the gateway is shutting down"))
-            }
-            // The client should come back, after our restart or its own sleep. applesauce takes any Close frame
+            // The client should come back, as after our restart or its own sleep. applesauce takes any Close frame
             // as final, whatever its code, and subscribes again only after a connection that broke.
-            SessionEnd::Stopping | SessionEnd::Idle => {
+            SessionEnd::Stopping | SessionEnd::Idle | SessionEnd::Closed(CloseCause::Narrowed) => {
                 self.out.disconnect().await;
                 None
             }
-            SessionEnd::TopicLeft
-            | SessionEnd::Disallowed
-            | SessionEnd::NotOwner
-            | SessionEnd::PhoneOff => {
-                let why = match end {
-                    SessionEnd::TopicLeft => TOPIC_LEFT,
-                    SessionEnd::Disallowed => DISALLOWED,
-                    SessionEnd::NotOwner => OWNERS_ONLY,
-                    _ => PHONE_OFF,
-                };
+            SessionEnd::Closed(cause) => {
+                let why = self.text_of(cause);
                 // Many clients show notices, but not close reasons.
                 let _ = self.send(client_message::notice(why)).await;
                 Some((CloseCode::Away, why))

@@ -26,8 +26,8 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
-    ClientApp, LogEntry, Origin, Scan, ScanItem, Scope, Seq, SharedViewer, StoreError, Visit,
-    metrics::Metrics,
+    ClientApp, LogEntry, Origin, Scan, ScanItem, Scope, Seq, SharedViewer, StoreError,
+    metrics::Metrics, rights::CloseCause,
 };
 use nostr_gateway_protocol::Prefix;
 use tokio::{
@@ -41,7 +41,7 @@ use tokio_tungstenite::{
         protocol::{Role, WebSocketConfig},
     },
 };
-use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
+use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
     Relay,
@@ -57,6 +57,7 @@ use count::{Counted, Counting};
 use negentropy::{Reconciled, Reconciliations};
 use publish::Published;
 
+pub(super) use close::Closers;
 pub(super) use phone::run_for_owner;
 pub use reconciliation_limits::ReconciliationLimits;
 
@@ -79,24 +80,21 @@ pub(super) struct ClientInfo {
     /// The URL names a topic that is not joined, or a private one that the client may not know of.
     pub is_unjoined: bool,
     pub app: ClientApp,
-    /// Set if the connection's URL names a public topic.
-    pub visit: Option<Visit>,
+    pub closers: Closers,
     /// Rate limits of this client; `None` for programs on this machine.
     pub rates: Option<Arc<ClientRateLimits>>,
 }
 
-/// Serves one connection until the client leaves or misbehaves, or until the token is cancelled because the
-/// gateway stops or leaves the topic.
+/// Serves one connection until the client leaves, misbehaves or may no longer use it, or the gateway stops.
 pub(super) async fn run(
     // Boxed to keep the session's future small.
     stream: Box<Metered<ClientStream>>,
     visitor: Box<ClientInfo>,
     relay: Arc<Relay>,
-    token: CancellationToken,
     _permit: Arc<OwnedSemaphorePermit>,
 ) {
     let mut session = Box::pin(open(stream, visitor, relay)).await;
-    let end = session.serve(&token).await;
+    let end = session.serve().await;
     Box::pin(session.finish(end)).await;
     tracing::debug!("disconnected");
 }
@@ -106,7 +104,7 @@ async fn open(
     visitor: Box<ClientInfo>,
     relay: Arc<Relay>,
 ) -> Session {
-    let ClientInfo { connection, address, viewer, scope, is_unjoined, app, visit, rates } =
+    let ClientInfo { connection, address, viewer, scope, is_unjoined, app, closers, rates } =
         *visitor;
     let mut config = WebSocketConfig::default();
     config.max_message_size = Some(relay.config.max_message_bytes);
@@ -137,7 +135,7 @@ async fn open(
         is_unjoined,
         app,
         scope,
-        visit,
+        closers,
         feed,
         open: HashMap::new(),
         pending_scans: VecDeque::new(),
@@ -169,7 +167,7 @@ struct Session {
     is_unjoined: bool,
     app: ClientApp,
     scope: Scope,
-    visit: Option<Visit>,
+    closers: Closers,
     feed: Feed,
     open: HashMap<Arc<str>, Subscription>,
     /// Subscriptions whose stored events are not read yet, in the order of their REQs.
@@ -241,7 +239,8 @@ struct Scanning {
 }
 
 impl Session {
-    async fn serve(&mut self, token: &CancellationToken) -> SessionEnd {
+    async fn serve(&mut self) -> SessionEnd {
+        let token = self.viewer.token().clone();
         // Created once, so that waiting does not register them again in every iteration.
         let (stop, idle) = (pin!(token.cancelled()), pin!(sleep(self.idle)));
         let mut waits = SessionTimers { stop, idle };
@@ -279,13 +278,15 @@ impl Session {
                 }
                 continue;
             };
+
+            // Nothing more is served once a right has ended. An event that was stored still gets its OK.
+            if let Some(cause) = self.viewer.close_cause()
+                && !matches!(step, SessionEvent::Done(_))
+            {
+                return SessionEnd::Closed(cause);
+            }
             let handled = match step {
-                SessionEvent::Stop if self.visit.as_ref().is_some_and(Visit::is_over) => {
-                    return SessionEnd::TopicLeft;
-                }
-                SessionEvent::Stop if self.viewer.has_lost_access() => {
-                    return SessionEnd::Disallowed;
-                }
+                SessionEvent::Close(cause) => return SessionEnd::Closed(cause),
                 SessionEvent::Stop => return SessionEnd::Stopping,
                 SessionEvent::Idle if self.pings == self.max_pings => return SessionEnd::Idle,
                 SessionEvent::Idle => {
@@ -351,6 +352,7 @@ impl Session {
         // Polled in random order, so that long results and busy feeds do not delay client messages.
         tokio::select! {
             () = &mut waits.stop => SessionEvent::Stop,
+            cause = self.closers.next() => SessionEvent::Close(cause),
             Some(done) = self.in_flight.next() => SessionEvent::Done(done),
             entries = logged => SessionEvent::Logged(entries),
             item = scanning => SessionEvent::Scanned(item),
@@ -393,6 +395,7 @@ struct SessionTimers<'w, 't> {
 
 enum SessionEvent {
     Stop,
+    Close(CloseCause),
     Idle,
     Received(Option<Result<Message, Error>>),
     Done(CompletedTask),
@@ -410,7 +413,7 @@ mod tests {
     /// Each connection has this on the heap, and thousands of idle ones are common.
     #[test]
     fn a_session_is_small() {
-        fn size<A, B, C, D, E, F>(_: fn(A, B, C, D, E) -> F) -> usize {
+        fn size<A, B, C, D, F>(_: fn(A, B, C, D) -> F) -> usize {
             size_of::<F>()
         }
         let bytes = size(run);

@@ -4,17 +4,20 @@
 //! Messages that arrive before AUTH are held briefly, because some clients (Damus) publish as soon as they
 //! connect, and give up after any `OK false`.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, StreamExt};
-use nostr_gateway_pipeline::{Scope, refusals::Cause};
+use futures_util::StreamExt;
+use nostr_gateway_pipeline::{
+    Scope,
+    refusals::Cause,
+    rights::{CloseCause, Right, RightState},
+};
 use nostr_gateway_protocol::{
     Event, Prefix, PublicKey, Reason,
     client_message::{self, ClientMessage, MessageError},
 };
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
-use tokio_util::sync::CancellationToken;
 
 use super::{Authenticated, ClientInfo, CompletedTask, Session, SessionEnd, open};
 use crate::{Relay, client_stream::ClientStream, metered_stream::Metered};
@@ -29,29 +32,27 @@ pub(super) const OWNERS_ONLY: &str = "this address serves only the owners of the
 const UNCONFIRMED: &str =
     "the gateway was restored; its operator must confirm this key (`nostr-gateway access list`)";
 
-/// An owner, and the messages that arrived before their AUTH.
-struct Admitted {
-    owner: PublicKey,
-    held: Vec<Utf8Bytes>,
-}
-
-/// Serves one connection until the client leaves, the gateway stops, or the port is switched `off`.
+/// Serves one connection until the client leaves, the gateway stops, or the port is closed.
 pub(crate) async fn run_for_owner(
     stream: Box<Metered<ClientStream>>,
     client: Box<ClientInfo>,
     relay: Arc<Relay>,
-    shutdown: CancellationToken,
-    off: CancellationToken,
 ) {
     let mut session = open(stream, client, relay).await;
+    let viewer = session.viewer.clone();
+    let mut closers = std::mem::take(&mut session.closers);
     let admitted = tokio::select! {
         admitted = session.admit() => admitted,
-        () = sleep(AUTH_TIMEOUT) => Err(SessionEnd::NotOwner),
-        () = shutdown.cancelled() => Err(SessionEnd::Stopping),
-        () = off.cancelled() => Err(SessionEnd::PhoneOff),
+        () = sleep(AUTH_TIMEOUT) => Err(SessionEnd::Closed(CloseCause::NotOwner)),
+        () = viewer.token().cancelled() => {
+            Err(viewer.close_cause().map_or(SessionEnd::Stopping, SessionEnd::Closed))
+        }
+        cause = closers.next() => Err(SessionEnd::Closed(cause)),
     };
+    session.closers = closers;
+
     let end = match admitted {
-        Ok(admitted) => session.serve_owner(admitted, &shutdown, &off).await,
+        Ok(held) => session.serve_admitted(held).await,
         Err(end) => {
             // An AUTH in flight must not take effect.
             session.in_flight.clear();
@@ -62,16 +63,20 @@ pub(crate) async fn run_for_owner(
     tracing::debug!("disconnected");
 }
 
-impl Relay {
-    /// Whether this key is an owner's, and does not wait for a confirmation after a restore.
-    pub(crate) fn serves_phone_of(&self, key: &PublicKey) -> bool {
-        self.owners.contains(key) && !self.private.is_unconfirmed_owner(key)
-    }
-}
-
 impl Session {
-    /// Waits for the AUTH of an owner. Other messages are held, and refused if it does not follow in time.
-    async fn admit(&mut self) -> Result<Admitted, SessionEnd> {
+    /// The answer to an AUTH with a key that this port does not serve.
+    pub(super) fn refusal_of_phone(&self, key: &PublicKey) -> Reason {
+        let state = self.relay.rights.snapshot().state(&Right::Owner(*key));
+        Reason::restricted(if state == Some(RightState::Unconfirmed) {
+            UNCONFIRMED
+        } else {
+            OWNERS_ONLY
+        })
+    }
+
+    /// Waits for the AUTH of an owner or a guest, and returns the messages that arrived before it. These are refused
+    /// if it does not follow in time.
+    async fn admit(&mut self) -> Result<Vec<Utf8Bytes>, SessionEnd> {
         self.challenge().await?;
         let mut refusal = Reason::new(Prefix::AuthRequired, OWNERS_ONLY);
         let mut held: Vec<Utf8Bytes> = Vec::new();
@@ -102,8 +107,9 @@ impl Session {
             let message = client_message::parse(&text, self.relay.config.max_filters);
             if let Ok(ClientMessage::Auth(event)) = message {
                 // A client with several accounts may send the owner's AUTH after the others.
-                if let Some(owner) = self.authenticate_owner(*event, &mut refusal).await? {
-                    return Ok(Admitted { owner, held });
+                self.authenticate_phone(*event, &mut refusal).await?;
+                if self.viewer.load().is_served() {
+                    return Ok(held);
                 }
                 continue;
             }
@@ -118,11 +124,11 @@ impl Session {
 
     /// Answers an AUTH. The signature is checked first, so that the answer does not tell who the owners are.
     /// A stranger's key changes `refusal`, and is not added to the connection.
-    async fn authenticate_owner(
+    async fn authenticate_phone(
         &mut self,
         event: Event,
         refusal: &mut Reason,
-    ) -> Result<Option<PublicKey>, SessionEnd> {
+    ) -> Result<(), SessionEnd> {
         // On a phone, a loopback URL names another relay there, which could pass the challenge on.
         let names_this_relay = event.tag_values("relay").any(|url| {
             self.viewer.load().urls().contains(url)
@@ -132,25 +138,19 @@ impl Session {
             let why = "the relay tag does not name this relay (`nostr-gateway phone status`)";
             let key = Err(Reason::invalid(why));
             self.authenticated(Authenticated { id: event.id, key }).await?;
-            return Ok(None);
+            return Ok(());
         }
         self.authenticate(event).await?;
-        let Some(CompletedTask::Authenticated(Authenticated { id, mut key })) =
+        let Some(CompletedTask::Authenticated(Authenticated { id, key })) =
             self.in_flight.next().await
         else {
-            return Ok(None);
+            return Ok(());
         };
-        let other = key.as_ref().ok().filter(|key| !self.relay.serves_phone_of(key));
-        if other.is_some_and(|key| self.is_guest(key)) {
-            self.viewer.make_visitor();
-        } else if let Some(other) = other {
-            let is_unconfirmed = self.relay.owners.contains(other);
-            *refusal = Reason::restricted(if is_unconfirmed { UNCONFIRMED } else { OWNERS_ONLY });
-            key = Err(refusal.clone());
+
+        if let Ok(key) = &key {
+            *refusal = self.refusal_of_phone(key);
         }
-        let owner = key.as_ref().ok().copied();
-        self.authenticated(Authenticated { id, key }).await?;
-        Ok(owner)
+        self.authenticated(Authenticated { id, key }).await
     }
 
     async fn refuse_held(
@@ -171,12 +171,7 @@ impl Session {
         Ok(())
     }
 
-    async fn serve_owner(
-        &mut self,
-        Admitted { owner, held }: Admitted,
-        shutdown: &CancellationToken,
-        off: &CancellationToken,
-    ) -> SessionEnd {
+    async fn serve_admitted(&mut self, held: Vec<Utf8Bytes>) -> SessionEnd {
         // Web pages keep their limits, as on this machine.
         if self.viewer.load().is_trusted() {
             self.rates = None;
@@ -187,38 +182,7 @@ impl Session {
                 return end;
             }
         }
-        // `topic disallow` closes the connections of a guest.
-        let (owners, is_guest) = (self.relay.owners.clone(), self.viewer.load().is_visitor());
-        let removed = async move {
-            let mut changes = owners.changes();
-            while is_guest || owners.contains(&owner) {
-                // It cannot fail, because `owners` keeps the sender.
-                let _ = changes.changed().await;
-            }
-        };
-        // The topic is left, or the site is disallowed; `serve` tells which.
-        let left = match (&self.visit, &self.scope) {
-            (Some(visit), _) => visit.left().boxed(),
-            (None, Scope::Topic(name)) if self.viewer.load().site().is_some() => {
-                self.viewer.clone().loses(name.clone()).boxed()
-            }
-            (None, _) => std::future::pending().boxed(),
-        };
-        let token = shutdown.child_token();
-        let mut serving = pin!(self.serve(&token));
-        let cause = tokio::select! {
-            // Nothing more is served once a right has ended.
-            biased;
-            () = removed => SessionEnd::NotOwner,
-            () = left => SessionEnd::TopicLeft,
-            () = off.cancelled() => SessionEnd::PhoneOff,
-            end = &mut serving => return end,
-        };
-        token.cancel();
-        match serving.await {
-            SessionEnd::Stopping => cause,
-            end => end,
-        }
+        self.serve().await
     }
 
     /// Looks up the topic of the URL, as the other ports do before the upgrade.
@@ -227,7 +191,8 @@ impl Session {
         let (relay, viewer) = (self.relay.clone(), self.viewer.load_full());
         let is_private = relay.private.contains(&name);
         if is_private {
-            self.is_unjoined = !viewer.may_read_topic(&name) && !relay.private.has_readers(&name);
+            self.is_unjoined =
+                !viewer.may_read_topic(&name) && !relay.rights.snapshot().has_readers(&name);
         } else {
             let may_join = viewer.is_trusted() && !relay.topics.contains(name.as_str());
             if let Some(handler) = relay.visit_handler.clone().filter(|_| may_join)
@@ -235,11 +200,12 @@ impl Session {
             {
                 tracing::debug!(%why, "cannot join the topic of the URL");
             }
-            self.visit = relay.topics.enter(&name);
-            self.is_unjoined = self.visit.is_none();
+            match relay.topics.enter(&name) {
+                Some(visit) => return self.closers.add_visit(visit),
+                None => self.is_unjoined = true,
+            }
         }
         if let Some(site) = viewer.site()
-            && self.visit.is_none()
             && !viewer.may_read_topic(&name)
         {
             relay.site_requests.record(site, &name, is_private);

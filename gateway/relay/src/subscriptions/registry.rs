@@ -219,9 +219,7 @@ impl Registry {
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_pipeline::{
-        Audience, Owners, PrivateTopics, QueryClient, Reach, Role, Scope, SharedViewer,
-    };
+    use nostr_gateway_pipeline::{Audience, Owners, Reach, Rights, Scope};
     use nostr_gateway_protocol::{Filter, test_events::Author};
 
     use super::*;
@@ -229,11 +227,10 @@ mod tests {
     #[test]
     fn subscriptions_receive_events_before_and_after_they_are_indexed() {
         const CONNECTIONS: usize = MAX_UNINDEXED + 4;
-        let (client, private) = (QueryClient::Connection(0), PrivateTopics::default());
         let interest = Arc::new(Interest {
             filters: vec![Filter::parse(r#"{"kinds":[1]}"#).unwrap()],
             scope: Scope::All,
-            viewer: SharedViewer::new(client, Role::Remote.into(), &private),
+            viewer: Rights::default().connect(Default::default(), Default::default()),
             owners: Owners::default(),
         });
         let (mut registry, id) = (Registry::new(0), Arc::<str>::from("s"));

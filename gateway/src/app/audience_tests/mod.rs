@@ -24,7 +24,9 @@ use crate::{
     pipeline::{
         Audience, Candidate, EventReader, IdSet, Identity, LocalReason, LogEntry, Lookup,
         LookupBudget, Origin, PeerId, Placement, Role, ScanItem, Scope, SharingRule, Span, Target,
-        Viewer, WayOut, WriterId, config::PrivateTopicConfig,
+        Viewer, WayOut, WriterId,
+        config::PrivateTopicConfig,
+        rights::{Right, RightsChange},
     },
     protocol::{Event, Filter, TopicName, kinds::TopicPart, test_events::Author},
 };
@@ -55,9 +57,10 @@ impl World {
             .await
             .unwrap();
         for (topic, site) in [("family", "Allowed"), ("family", "Author"), ("friends", "Author")] {
-            core.private.set_site(&name(topic), site, true);
+            let right = Right::Site(name(topic), site.to_owned());
+            core.rights.change(RightsChange::grant(right)).await.unwrap();
         }
-        let moderator = core.moderator(&config, Default::default(), None);
+        let moderator = core.moderator(None);
         let commands = Arc::new(Gateway::new(data_dir.path().to_owned(), core.clone(), moderator));
         Self { core, commands, used: BTreeSet::new() }
     }

@@ -117,6 +117,7 @@ impl Merge<'_> {
         self.keep_banned_peers().await?;
         if is_later_state {
             self.keep_grants()?;
+            self.keep_moderators().await?;
         } else {
             store.add_access_version().await?;
         }

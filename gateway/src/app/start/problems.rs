@@ -7,9 +7,7 @@ use crate::{
     app::GatewayCore,
     gossip::{self, Gossip, config::IrohRelays},
     pipeline::problems::ProblemSource,
-    problems::{
-        Internet, Problems, SharedDrafts, TunnelWarning, UnconfirmedAccess, clock::ClockMonitor,
-    },
+    problems::{Internet, Problems, SharedDrafts, TunnelWarning, clock::ClockMonitor},
 };
 
 impl Startup<'_> {
@@ -19,7 +17,7 @@ impl Startup<'_> {
         gossip: &Arc<Gossip>,
         sources: [Arc<dyn ProblemSource>; 5],
     ) -> Arc<Problems> {
-        let GatewayCore { store, plugins, relays, private, .. } = self.local.clone();
+        let GatewayCore { store, plugins, relays, rights, .. } = self.local.clone();
         let clock = Arc::new(ClockMonitor::default());
         let mut servers = gossip::doctor::servers(&self.config.endpoint);
         // The comparison connects directly, which a server behind a proxy must not see.
@@ -31,13 +29,12 @@ impl Startup<'_> {
         self.spawn_until_stop("running time", store.clone().record_running_time());
 
         let tunnel = Arc::new(TunnelWarning(self.tunnel_warning.clone()));
-        let access = Arc::new(UnconfirmedAccess { store: store.clone(), private });
         let drafts = Arc::new(SharedDrafts {
             access: self.config.access.clone(),
             budgets: self.local.ingest.budgets().clone(),
         });
         let mut all: Vec<Arc<dyn ProblemSource>> =
-            vec![store, gossip.clone(), plugins, clock, tunnel, access, drafts];
+            vec![store, gossip.clone(), plugins, clock, tunnel, rights, drafts];
         all.extend(sources);
         let gossip = gossip.clone();
         let has_iroh_relays = self.config.endpoint.iroh_relays != IrohRelays::Disabled;

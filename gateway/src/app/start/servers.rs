@@ -19,7 +19,7 @@ use crate::{
     pipeline::{SiteRequests, VisitHandler},
     problems::Problems,
     protocol::limits::Limits,
-    relay::{self, Access, Homepage, Management, RateLimits, Relay},
+    relay::{self, Homepage, Management, RateLimits, Relay},
     subscriptions::Subscriptions,
     upstream::Streams,
 };
@@ -97,13 +97,8 @@ impl Startup<'_> {
             services;
         let config = self.config;
         let GatewayCore { store, moderation, ingest, joined, private, .. } = self.local.clone();
-        let rooms = Arc::new(relay::Rooms::new(
-            gossip.room_keys(),
-            private.clone(),
-            store.owners().clone(),
-            moderation.clone(),
-            subscriptions.clone(),
-        ));
+        let rooms =
+            Arc::new(relay::Rooms::new(gossip.room_keys(), private.clone(), subscriptions.clone()));
         self.background.spawn("rooms", rooms.clone().run(self.background.token().clone()));
         let visit_handler: Option<Arc<dyn VisitHandler>> =
             if config.topics.join_on_visit > 0 { Some(gossip.membership().clone()) } else { None };
@@ -117,9 +112,8 @@ impl Startup<'_> {
             query_policy: self.local.plugins.clone(),
             lookup: gossip.lookup(),
             owners: store.owners().clone(),
-            access: Access::new(&config.access, moderation.clone()),
+            rights: private.rights().clone(),
             rates: RateLimits::new(config.rates.clone()),
-            connections: self.connections.clone(),
             management: Management::new(self.moderator.clone()),
             page,
             moderation,

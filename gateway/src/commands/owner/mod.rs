@@ -4,7 +4,7 @@ pub mod bring;
 pub mod lists;
 pub mod sharing;
 
-use std::{ffi::OsStr, net::SocketAddr};
+use std::{collections::BTreeSet, ffi::OsStr, net::SocketAddr};
 
 use clap::{Args, builder::TypedValueParser, error::ErrorKind};
 use schemars::JsonSchema;
@@ -12,15 +12,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    Audited, Command, CommandError, Context, Entry, entry,
+    Audited, Command, CommandError, Context, Entry,
+    access::rights_text,
+    entry,
     format::{duration, joined, table},
 };
 use crate::{
     clock::unix_now,
     owners::{InboxStatus, OwnerStatus},
     page::Role,
+    pipeline::rights::{Action, Holder, Right},
     protocol::PublicKey,
-    relay::Action,
 };
 
 /// What `owner add` and `owner bring` leave open.
@@ -129,6 +131,9 @@ pub struct Added {
     /// The access rules keep this key from publishing.
     #[serde(default)]
     cannot_write: bool,
+    /// What the key may do now, a line for each right.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rights: Vec<String>,
 }
 
 impl Command for OwnerAdd {
@@ -137,8 +142,9 @@ impl Command for OwnerAdd {
 
     async fn run(&self, gateway: &Context) -> Result<Added, CommandError> {
         let already = gateway.running()?.owners.add(self.key).await?;
-        let cannot_write = !gateway.moderator()?.access.permits(&self.key, Action::Write);
-        Ok(Added { npub: self.key.npub(), already, cannot_write })
+        let cannot_write = !gateway.rights().permits(&self.key, Action::Write);
+        let rights = gateway.rights().describe(&Holder::Key(self.key));
+        Ok(Added { npub: self.key.npub(), already, cannot_write, rights })
     }
 
     fn audit(&self, reply: Option<&Added>) -> Audited {
@@ -149,7 +155,7 @@ impl Command for OwnerAdd {
         Some(Role::Operator)
     }
 
-    fn text(&self, Added { npub, already, cannot_write }: &Added) -> String {
+    fn text(&self, Added { npub, already, cannot_write, .. }: &Added) -> String {
         let mut text = format!("{npub} is {} an owner\n", if *already { "already" } else { "now" });
         if *cannot_write {
             text += &format!(
@@ -159,8 +165,8 @@ impl Command for OwnerAdd {
         text
     }
 
-    fn advice(&self, Added { npub, .. }: &Added) -> Option<String> {
-        Some(format!("{} {npub}", TIMELINE_HINT))
+    fn advice(&self, Added { npub, rights, .. }: &Added) -> Option<String> {
+        rights_text(&[rights.as_slice(), &[format!("{TIMELINE_HINT} {npub}")]].concat())
     }
 }
 
@@ -180,6 +186,9 @@ pub struct Removed {
     /// The private topics that it still reads, as a guest or a reader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     still_reads: Vec<String>,
+    /// What the key may do now, a line for each right.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rights: Vec<String>,
 }
 
 impl Command for OwnerRemove {
@@ -192,13 +201,21 @@ impl Command for OwnerRemove {
         let timeline = streams
             .iter()
             .any(|(config, _)| config.is_timeline() && config.follow.contains(&self.key));
-        let private = &gateway.private;
-        let mut topics = private.names();
-        topics.retain(|name| {
-            private.guests(name).contains(&self.key) || private.readers(name).contains(&self.key)
-        });
+
+        let (rights, holder) = (gateway.rights(), Holder::Key(self.key));
+        let remaining = rights.held_by(&holder);
+        let topics = BTreeSet::from_iter(remaining.iter().filter_map(Right::topic));
         let still_reads = topics.iter().map(|name| name.as_str().to_owned()).collect();
-        Ok(Removed { npub: self.key.npub(), timeline, still_reads })
+        Ok(Removed {
+            npub: self.key.npub(),
+            timeline,
+            still_reads,
+            rights: rights.describe(&holder),
+        })
+    }
+
+    fn advice(&self, reply: &Removed) -> Option<String> {
+        rights_text(&reply.rights)
     }
 
     fn audit(&self, _: Option<&Removed>) -> Audited {

@@ -20,6 +20,7 @@ use crate::{
     config::{Config, ConfigFile, Loaded, Sources},
     page::Role,
     pipeline::config::TopicsConfig,
+    pipeline::rights::{OPENED_FOR_OWNER, Right, RightsChange},
     protocol::{PublicKey, TopicName, normal_url},
     upstream::{UpstreamConfig, follow::INDEX_RELAYS},
 };
@@ -258,6 +259,8 @@ impl Command for TimelineOn {
     type Reply = TurnedOn;
 
     async fn run(&self, gateway: &Context) -> Result<TurnedOn, CommandError> {
+        gateway.core()?.rights.check(RightsChange::grant(Right::Owner(self.key)))?;
+
         let on = self.clone();
         let running = true;
         let reply = config_file::change(gateway, move |sources| on.edit(sources, running)).await?;
@@ -273,6 +276,10 @@ impl Command for TimelineOn {
     /// The page may not allow private relays, because other people's relay lists could then reach the local network.
     fn page_role(&self) -> Option<Role> {
         if self.allow_private_relays { None } else { Some(Role::Operator) }
+    }
+
+    fn advice(&self, _: &TurnedOn) -> Option<String> {
+        Some(OPENED_FOR_OWNER.to_owned())
     }
 
     fn text(&self, reply: &TurnedOn) -> String {

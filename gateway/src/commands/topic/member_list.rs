@@ -48,7 +48,7 @@ impl Members {
         Ok(Self {
             name: name.clone(),
             list,
-            guests: gateway.private.guests(name).iter().map(PublicKey::npub).collect(),
+            guests: gateway.rights().guests(name).iter().map(PublicKey::npub).collect(),
             ended_invites: Vec::new(),
             missing_files: None,
             mailbox,

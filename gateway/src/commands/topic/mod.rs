@@ -7,7 +7,7 @@ mod join;
 mod mailbox;
 mod member_list;
 mod members;
-mod moderators;
+pub(crate) mod moderators;
 mod private;
 mod retire;
 mod room;
@@ -17,7 +17,6 @@ mod text;
 use std::collections::BTreeSet;
 
 use clap::Args;
-use futures_util::future::join_all;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -260,10 +259,7 @@ impl Command for TopicLeave {
         let removals = members.map(|members| members.list.removals).unwrap_or_default();
         let uninformed = removals.into_iter().flat_map(|removal| removal.uninformed).collect();
         gateway.gossip()?.membership().leave(&self.name, self.forget_admin_key).await?;
-        let guests = gateway.private.guests(&self.name);
-        let revoked = guests.into_iter().map(|key| private::revoke_guest(gateway, &self.name, key));
-        let revoked = join_all(revoked).await.into_iter().map(|change| Ok(change?.origin));
-        let revoked_guests = revoked.collect::<Result<_, CommandError>>()?;
+        let revoked_guests = private::revoke_guests(gateway, &self.name).await?;
         Ok(Left { name: self.name.clone(), revoked_guests, uncollected, uninformed })
     }
 

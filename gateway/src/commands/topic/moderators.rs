@@ -19,6 +19,7 @@ use crate::{
         },
     },
     page::Role,
+    pipeline::rights::{Action, Ban},
     plugins::{
         PluginState,
         package::{
@@ -29,7 +30,6 @@ use crate::{
         },
     },
     protocol::{PublicKey, TopicName, suggested_moderators::MAX_SUGGESTED},
-    relay::Action,
     tasks,
 };
 
@@ -63,11 +63,40 @@ async fn read(gateway: &Context, name: &TopicName) -> Result<Vec<PublicKey>, Com
 }
 
 /// The moderators of all topics, by the settings in a plugins folder. Blocks.
-pub fn all_moderators(dir: &Path) -> Vec<PublicKey> {
+pub fn all_moderators(dir: &Path) -> Vec<(TopicName, PublicKey)> {
     let settings = folder(dir).and_then(|folder| Settings::read(&folder).ok());
     let topics = settings.as_ref().and_then(|settings| settings.values[SETTING].as_object());
-    let lists = topics.into_iter().flat_map(|topics| topics.values());
-    lists.flat_map(|list| keys(Some(list.clone())).unwrap_or_default()).collect()
+
+    let mut moderators = Vec::new();
+    for (name, list) in topics.into_iter().flatten() {
+        let Ok(name) = TopicName::new(name) else { continue };
+        let keys = keys(Some(list.clone())).unwrap_or_default();
+        moderators.extend(keys.into_iter().map(|key| (name.clone(), key)));
+    }
+    moderators
+}
+
+/// Gives the plugins folder `to` the moderators of the folder `from`, if both have the plugin. Blocks.
+pub fn copy(from: &Path, to: &Path, data_dir: &Path) -> Result<(), CommandError> {
+    let (Some(source), Some(target)) = (folder(from), folder(to)) else { return Ok(()) };
+    let topics = Settings::read(&source)?.values.get(SETTING).cloned();
+    if all_moderators(from) != all_moderators(to) {
+        let mut file = SettingsFile::open(&target, data_dir)?;
+        file.set(&[SETTING], topics.as_ref())?;
+        file.save()?;
+    }
+    Ok(())
+}
+
+/// Why the moderators have no effect.
+pub fn problem(gateway: &Context) -> Result<Option<String>, CommandError> {
+    let mut summaries = gateway.core()?.plugins.summary().into_iter();
+    let failing = summaries.find(|summary| summary.id == PLUGIN).filter(|summary| {
+        !matches!(summary.state, PluginState::Ready { .. })
+            || summary.dry_run
+            || summary.update.is_some()
+    });
+    Ok(failing.map(|summary| format!("the plugin {PLUGIN} is {}", plugin::state(&summary))))
 }
 
 /// The moderators that were chosen for a topic. Invalid settings have none; `topic moderators` says why.
@@ -197,20 +226,19 @@ impl Command for TopicModerators {
         if !self.add.is_empty() {
             gateway.require_joined(&self.name)?;
         }
+        if let Some(key) = self.add.iter().find(|key| gateway.rights().is_banned(Ban::Key(**key))) {
+            let npub = key.npub();
+            return Err(CommandError::refused(format!(
+                "{npub} is banned; run `nostr-gateway unban {npub}` first"
+            )));
+        }
+
         let changed = self.is_change() && self.change(gateway).await?;
         let moderators = read(gateway, &self.name).await?;
-        let mut summaries = gateway.core()?.plugins.summary().into_iter();
-        let problem = summaries
-            .find(|summary| summary.id == PLUGIN && !moderators.is_empty())
-            .filter(|summary| {
-                !matches!(summary.state, PluginState::Ready { .. })
-                    || summary.dry_run
-                    || summary.update.is_some()
-            })
-            .map(|summary| format!("the plugin {PLUGIN} is {}", plugin::state(&summary)));
-        let access = &gateway.moderator()?.access;
+        let problem = problem(gateway)?.filter(|_| !moderators.is_empty());
+        let rights = gateway.rights();
         let cannot_write =
-            moderators.iter().filter(|key| !access.permits(key, Action::Write)).copied().collect();
+            moderators.iter().filter(|key| !rights.permits(key, Action::Write)).copied().collect();
         Ok(Moderators { name: self.name.clone(), moderators, changed, problem, cannot_write })
     }
 

@@ -15,12 +15,14 @@ use crate::{
     app::SiteChange,
     commands::{
         Audited, Command, CommandError, Context,
+        access::rights_text,
         format::{escaped, qr_code},
         peer_names::checked_name,
         times,
     },
     gossip::{Joining, MemberList},
     page::Role,
+    pipeline::rights::{Right, RightsChange},
     protocol::{
         PublicKey, TopicName,
         private::{admin_key::AdminKey, invite::Invite},
@@ -244,6 +246,9 @@ impl Command for TopicImportAdmin {
     }
 }
 
+const PHONE_PORT_WARNING: &str = "Warning: ws:// is not encrypted. If relay.url is not set, this command has \
+    opened the port for phones, where the apps of owners use all private topics; `nostr-gateway phone off` closes it.";
+
 pub type TopicAllow = SiteAccess<true>;
 pub type TopicDisallow = SiteAccess<false>;
 
@@ -257,31 +262,22 @@ pub struct SiteAccess<const ALLOW: bool> {
     origin: String,
 }
 
-/// Ends a guest's access, and closes its connections even if that cannot be saved.
-pub(super) async fn revoke_guest(
+/// Ends the access of all guests of a topic, also of banned ones. Returns their npubs.
+pub(super) async fn revoke_guests(
     gateway: &Context,
     topic: &TopicName,
-    key: PublicKey,
-) -> Result<SiteChange, CommandError> {
-    let changed = gateway.running()?.sites.change(topic.clone(), &key.npub(), false).await;
-    let connections = &gateway.moderator()?.connections;
-    connections.close_where(|_, viewer| !viewer.is_trusted() && viewer.keys().contains(&key));
-    changed
-}
+) -> Result<Vec<String>, CommandError> {
+    let (writer, rights) = (&gateway.core()?.rights, gateway.rights());
+    let mut guests = Vec::from_iter(rights.in_topics().map(|(right, _)| right.clone()));
+    guests.retain(|right| matches!(right, Right::Guest(of, _) if of == topic));
 
-/// A right to read the topic that `topic disallow` does not end, with the way to end it.
-fn other_right(gateway: &Context, change: &SiteChange) -> Result<Option<String>, CommandError> {
-    let key = PublicKey::from_text(&change.origin);
-    let right = if key.is_some_and(|key| gateway.store.owners().contains(&key)) {
-        "it is an owner; run `nostr-gateway owner remove`"
-    } else if key.is_some_and(|key| gateway.private.readers(&change.name).contains(&key)) {
-        "it is one of the topic's `readers`; take it out of the configuration, and restart"
-    } else if gateway.running()?.trusted_origins.contains(&change.origin) {
-        "it is in relay.trusted_origins; take it out there, and restart"
-    } else {
-        return Ok(None);
-    };
-    Ok(Some(right.to_owned()))
+    // Each is revoked, even if an earlier one could not be saved.
+    let mut results = Vec::new();
+    for guest in guests {
+        let npub = guest.holder().to_string();
+        results.push(writer.change(RightsChange::Revoke(guest)).await.map(|_| npub));
+    }
+    Ok(results.into_iter().collect::<Result<_, _>>()?)
 }
 
 impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
@@ -291,12 +287,6 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
 
     async fn run(&self, gateway: &Context) -> Result<SiteChange, CommandError> {
         let (running, guest) = (gateway.running()?, PublicKey::from_text(self.origin.trim()));
-        if let Some(key) =
-            guest.filter(|key| !ALLOW && gateway.private.guests(&self.name).contains(key))
-        {
-            let changed = revoke_guest(gateway, &self.name, key).await?;
-            return Ok(SiteChange { other_right: other_right(gateway, &changed)?, ..changed });
-        }
         let mut changed = running.sites.change(self.name.clone(), &self.origin, ALLOW).await?;
         if ALLOW && guest.is_some() {
             let mut relay = running.relay_url.trim_end_matches('/').to_owned();
@@ -321,8 +311,6 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
         } else if ALLOW {
             let links = RoomLinks::of(gateway, &self.name)?;
             changed.room = links.map(|links| links.for_site(&changed.origin));
-        } else {
-            changed.other_right = other_right(gateway, &changed)?;
         }
         Ok(changed)
     }
@@ -354,11 +342,11 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
     }
 
     fn advice(&self, reply: &SiteChange) -> Option<String> {
-        if ALLOW && let Some(warning) = room::warning(&reply.origin) {
-            return Some(warning);
+        let mut lines = reply.rights.clone();
+        lines.extend(room::warning(&reply.origin).filter(|_| ALLOW));
+        if reply.url.as_ref().is_some_and(|url| url.starts_with("ws://")) {
+            lines.push(PHONE_PORT_WARNING.to_owned());
         }
-        let text = "Warning: ws:// is not encrypted. If relay.url is not set, this command has opened the port for \
-                    phones; `nostr-gateway phone off` closes it.";
-        reply.url.as_ref().filter(|url| url.starts_with("ws://")).map(|_| text.to_owned())
+        rights_text(&lines)
     }
 }

@@ -102,7 +102,7 @@ impl RoomLinks {
             RoomClient {
                 name: client.name.to_owned(),
                 site: client.site.to_owned(),
-                is_allowed: gateway.private.allowing_site(Some(client.site)).contains(name),
+                is_allowed: gateway.rights().topics_of_site(Some(client.site)).contains(name),
                 link: format!("{}{path}", client.site),
                 reveals: client.reveals.to_owned(),
                 caveat: client.caveat.to_owned(),

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_pipeline::{StoreError, budget::Class, moderation::RuleList};
+use nostr_gateway_pipeline::{StoreError, budget::Class};
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::Connection;
 use serde::Serialize;
@@ -26,6 +26,7 @@ use super::{
 use crate::{
     config::{RetentionConfig, StorageConfig},
     open,
+    tables::rights::LISTED_KEYS,
     tag_index::TagTail,
     totals::{self, Total, WHOLE_STORE},
 };
@@ -161,12 +162,12 @@ impl<'a> DryRun<'a> {
             .query_map([], |row| row.get(0).map(PublicKey))?
             .collect::<Result<_, _>>()?;
         owners.extend(settings.owners);
-        let keys_in = |list: RuleList| -> rusqlite::Result<BTreeSet<PublicKey>> {
+        let keys_in = |list: &str| -> rusqlite::Result<BTreeSet<PublicKey>> {
             let mut select = database.prepare("SELECT item FROM moderation WHERE list = ?1")?;
-            let items = select.query_map([list.name()], |row| row.get::<_, String>(0))?;
+            let items = select.query_map([list], |row| row.get::<_, String>(0))?;
             items.filter_map(|item| item.map(|item| PublicKey::parse(&item)).transpose()).collect()
         };
-        let mut admitted = keys_in(RuleList::AllowedPubkeys)?;
+        let mut admitted = keys_in(LISTED_KEYS)?;
         admitted.extend(settings.admitted);
         let mut topics = BTreeSet::from([WHOLE_STORE]);
         for rule in rules {

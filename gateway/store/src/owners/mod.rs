@@ -8,56 +8,14 @@ pub mod list_versions;
 mod relay_copies;
 pub(super) mod unfetched;
 
-use std::collections::BTreeSet;
-
 use nostr_gateway_pipeline::{Owners, StoreError};
-use nostr_gateway_protocol::PublicKey;
 use rusqlite::Connection;
 
-use super::{Store, access};
+use super::Store;
 
 impl Store {
     pub fn owners(&self) -> &Owners {
         self.memory.owners()
-    }
-
-    /// Makes the configured keys and those added by command the owners.
-    pub(crate) async fn load_owners(&self, configured: &[PublicKey]) -> Result<(), StoreError> {
-        let saved: Vec<(PublicKey, bool)> = self
-            .select("SELECT pubkey, added FROM owners", (), |row| {
-                Ok((PublicKey(row.get(0)?), row.get(1)?))
-            })
-            .await?;
-        let added = saved.iter().filter(|(_, added)| *added).map(|(key, _)| key);
-        let owners: BTreeSet<_> = added.chain(configured).copied().collect();
-        self.owners().set(owners.clone());
-        self.memory.budgets.authors().mark_outdated();
-        if owners != saved.iter().map(|(key, _)| *key).collect() {
-            self.change(move |connection| {
-                connection.execute("DELETE FROM owners WHERE NOT added", [])?;
-                let mut insert =
-                    connection.prepare("INSERT OR IGNORE INTO owners VALUES (?1, 0)")?;
-                owners.iter().map(|key| insert.execute([key.0])).sum()
-            })
-            .await?;
-        }
-        Ok(())
-    }
-
-    /// Adds or removes an owner. The `configured` keys stay owners.
-    pub async fn save_owner(
-        &self,
-        key: PublicKey,
-        added: bool,
-        configured: &[PublicKey],
-    ) -> Result<(), StoreError> {
-        let sql = "INSERT OR REPLACE INTO owners VALUES (?1, ?2)";
-        let saved = self.change(move |connection| {
-            access::add_version(connection)?;
-            connection.execute(sql, (key.0, added))
-        });
-        saved.await?;
-        self.load_owners(configured).await
     }
 
     /// Commits a change, and returns its number of rows.

@@ -337,7 +337,7 @@ fn readable<'n>(
 ) -> rusqlite::Result<&'n [i64]> {
     if known.is_none() {
         let mut numbers = Vec::new();
-        for topic in viewer.private_topics() {
+        for topic in viewer.readable_topics() {
             numbers.extend(topic_number(connection, topic)?);
         }
         *known = Some(numbers);

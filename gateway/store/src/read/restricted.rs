@@ -83,7 +83,7 @@ impl Store {
                     // A client without private topics must not learn of their events.
                     let is_in_audience = match audience::decode(row.get(0)?, kind) {
                         Audience::Local(_) => true,
-                        Audience::Private => !viewer.private_topics().is_empty(),
+                        Audience::Private => !viewer.readable_topics().is_empty(),
                         Audience::Parties | Audience::Isolated | Audience::Public => false,
                     };
                     if is_in_audience

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use nostr_gateway_pipeline::{PendingReview, Placement, SavedPrivateTopic, StoreError};
+use nostr_gateway_pipeline::{
+    PendingReview, Placement, SavedPrivateTopic, StoreError, rights::SavedRights,
+};
 use nostr_gateway_protocol::{
     Event, EventId, PublicKey, TopicName, kinds,
     kinds::{DELETION, VANISH},
@@ -10,7 +12,6 @@ use nostr_gateway_protocol::{
 use rusqlite::{Connection, Row};
 
 use crate::{
-    access::SavedAccess,
     audience,
     audience::{ISOLATED, PRIVATE},
     event_rows, open,
@@ -62,8 +63,8 @@ impl Aside {
         Ok(self.select(sql, |row| row.get(0).map(Some))?.into_iter().collect())
     }
 
-    pub fn access(&self) -> Result<SavedAccess, StoreError> {
-        Ok(SavedAccess::read(&self.0)?)
+    pub fn rights(&self) -> Result<SavedRights, StoreError> {
+        Ok(crate::tables::rights::read(&self.0)?)
     }
 
     /// The events that wait for a review or a job.

@@ -9,6 +9,7 @@ pub(super) mod joined_topics;
 pub(super) mod moderation;
 pub(super) mod peers;
 pub(super) mod plugin_kv;
+pub(crate) mod rights;
 pub(super) mod unconfirmed_events;
 pub(super) mod upstream;
 

@@ -8,9 +8,11 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::EventId;
 use rusqlite::Connection;
 
-use super::{SmallTables, read_failed};
+use super::{
+    SmallTables, read_failed,
+    rights::{BANNED_ADDRESSES, BANNED_KEYS, LISTED_KEYS},
+};
 use crate::{
-    access,
     discarded::{number, release::forget},
     memory::topic_versions::ChangeTracker,
 };
@@ -18,13 +20,17 @@ use crate::{
 /// Streams find the events of older ones when they next read their whole history.
 const MAX_LIFTED_BANS: i64 = 1_000;
 
-/// The table `moderation` of `gateway.db`.
+pub(super) const PUT_ITEM: &str = "REPLACE INTO moderation (list, item, text) VALUES (?1, ?2, ?3)";
+pub(super) const DELETE_ITEM: &str = "DELETE FROM moderation WHERE list = ?1 AND item = ?2";
+
+/// The table `moderation` of `gateway.db`, without the lists of `rights.rs`.
 pub struct ModerationTable(pub(super) SmallTables);
 
 impl ModerationTable {
     async fn read(&self) -> Result<Vec<Stored>, StoreError> {
-        let query = "SELECT list, item, text FROM moderation";
-        sqlx::query_as(query).fetch_all(&self.0.readers).await.map_err(read_failed)
+        let sql = "SELECT list, item, text FROM moderation WHERE list NOT IN (?1, ?2, ?3)";
+        let query = sqlx::query_as(sql).bind(LISTED_KEYS).bind(BANNED_KEYS).bind(BANNED_ADDRESSES);
+        query.fetch_all(&self.0.readers).await.map_err(read_failed)
     }
 
     async fn write(&self, change: Change) -> Result<(), StoreError> {
@@ -42,9 +48,7 @@ fn apply(
     for unblocked in newly_allowed(change) {
         changed.all();
         rows += match unblocked {
-            Unblocked::Banned => {
-                forget(connection, changed, "cause & 15 = ?1", [number(DiscardReason::Banned)])?
-            }
+            Unblocked::Banned => forget_banned(connection, changed)?,
             Unblocked::Event(id) => forget(
                 connection,
                 changed,
@@ -53,30 +57,35 @@ fn apply(
             )?,
         };
     }
-    let mut changes_access = false;
+
     for (list, item) in &change.take {
-        let sql = "DELETE FROM moderation WHERE list = ?1 AND item = ?2";
-        let deleted = connection.execute(sql, (list.name(), item))?;
-        changes_access |= deleted > 0 && *list == RuleList::AllowedPubkeys;
-        if deleted > 0 && list.bans_events() {
-            record_lifted_ban(connection, *list, item)?;
+        let deleted = connection.execute(DELETE_ITEM, (list.name(), item))?;
+        if deleted > 0 && *list == RuleList::BannedEvents {
+            record_lifted_ban(connection, list.name(), item)?;
         }
         rows += deleted;
     }
     for (list, item, text) in &change.put {
-        let sql = "INSERT OR REPLACE INTO moderation (list, item, text) VALUES (?1, ?2, ?3)";
-        rows += connection.execute(sql, (list.name(), item, text))?;
-        changes_access |= *list == RuleList::AllowedPubkeys;
-    }
-    if changes_access {
-        access::add_version(connection)?;
+        rows += connection.execute(PUT_ITEM, (list.name(), item, text))?;
     }
     Ok(rows)
 }
 
-fn record_lifted_ban(connection: &Connection, list: RuleList, item: &str) -> rusqlite::Result<()> {
-    let sql = "INSERT INTO lifted_bans (list, item) VALUES (?1, ?2)";
-    connection.execute(sql, (list.name(), item))?;
+/// Lets peers deliver again what a ban has refused.
+pub(super) fn forget_banned(
+    connection: &Connection,
+    changed: &ChangeTracker,
+) -> rusqlite::Result<usize> {
+    changed.all();
+    forget(connection, changed, "cause & 15 = ?1", [number(DiscardReason::Banned)])
+}
+
+pub(super) fn record_lifted_ban(
+    connection: &Connection,
+    list: &str,
+    item: &str,
+) -> rusqlite::Result<()> {
+    connection.execute("INSERT INTO lifted_bans (list, item) VALUES (?1, ?2)", (list, item))?;
     let sql = "DELETE FROM lifted_bans WHERE number <= last_insert_rowid() - ?1";
     connection.execute(sql, [MAX_LIFTED_BANS]).map(drop)
 }
@@ -90,9 +99,8 @@ enum Unblocked {
 
 /// What a change of rules may allow that was refused before.
 fn newly_allowed(change: &Change) -> Vec<Unblocked> {
-    use RuleList::{AllowedEvents, AllowedKinds, BannedEvents, BannedPubkeys, DisallowedKinds};
-    let lifts =
-        |list| matches!(list, BannedPubkeys | BannedEvents | DisallowedKinds | AllowedKinds);
+    use RuleList::{AllowedEvents, AllowedKinds, BannedEvents, DisallowedKinds};
+    let lifts = |list| matches!(list, BannedEvents | DisallowedKinds | AllowedKinds);
     let lifted = change.take.iter().any(|(list, _)| lifts(*list))
         || change.put.iter().any(|(list, ..)| matches!(list, AllowedKinds | AllowedEvents));
     let events = change.put.iter().filter(|(list, ..)| *list == AllowedEvents);

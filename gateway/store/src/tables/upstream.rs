@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Span, StoreError,
-    moderation::RuleList,
     origin::relay_name,
     upstream_store::{
         DroppedEvent, LiftedBan, MAX_CURSORS, MAX_DROPPED, MAX_REASON, MAX_SPANS, PublishCursor,
@@ -207,7 +206,7 @@ impl UpstreamTables {
         let rows: Vec<(i64, String, String)> =
             query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
         let bans = rows.into_iter().filter_map(|(number, list, item)| {
-            let ban = if list == RuleList::BannedPubkeys.name() {
+            let ban = if list == super::rights::BANNED_KEYS {
                 LiftedBan::Author(PublicKey::parse(&item)?)
             } else {
                 LiftedBan::Event(EventId::parse(&item)?)

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{QueryClient, SharedViewer};
+use nostr_gateway_pipeline::{QueryClient, Rights, rights::Client};
 
 use super::*;
 
@@ -21,7 +21,8 @@ async fn with_events(dir: &tempfile::TempDir, text: &str, count: u64) -> Arc<Sto
 }
 
 fn viewer(client: QueryClient) -> Arc<Viewer> {
-    SharedViewer::new(client, Role::Remote.into(), &PrivateTopics::default()).load_full()
+    let client = Client { queries: Some(client), ..Client::default() };
+    Rights::default().connect(client, Default::default()).load_full()
 }
 
 fn all(filters: usize) -> Vec<Filter> {

@@ -55,7 +55,7 @@ async fn a_ban_and_the_state_of_a_private_topic_are_saved_on_a_full_disk() {
     let note = Author::new(1).verified(1, 1, &[], "");
     try_to_write(&store, &note, &[], false, client()).await.unwrap_err();
 
-    let ban = Change::moving(note.pubkey, None, RuleList::BannedPubkeys, "spam");
+    let ban = Change::moving(note.id, None, RuleList::BannedEvents, "spam");
     store.moderation().save(ban).await.unwrap();
     assert_eq!(flushes.load(Ordering::SeqCst), 1);
     let den = SavedPrivateTopic {

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use nostr_gateway_pipeline::{
     Candidate, Context, Decision, Direction, Ingest, JoinedTopics, MemorySecrets, Moderation,
     Origin, Outcome, Policy, PolicyWorker, PrivateTopics, Role, Routes, Routing, ScanItem, Scope,
-    StartIngest, Target, Withheld, config::LimitsConfig, metrics::Metrics, moderation::Change,
+    StartIngest, Target, Withheld,
+    config::LimitsConfig,
+    metrics::Metrics,
+    moderation::Change,
+    rights::{Ban, RightsChange, RightsWriter},
 };
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName, VerifiedEvent, limits::Limits};
 use nostr_gateway_store::{StorageConfig, Store, StoreSetup};
@@ -24,6 +28,7 @@ use crate::{
 pub const PRIVATE_TOPIC: &str = "den";
 
 pub struct Gateway {
+    rights: RightsWriter,
     pub streams: Arc<Streams>,
     pub setup: Arc<StreamSetup>,
     pub store: Arc<Store>,
@@ -64,8 +69,11 @@ impl Gateway {
         let store = Arc::new(store);
         let mut options = RelayClientOptions::new(limits.max_event_bytes);
         options.connector = Some(relay::connect);
-        let moderation = in_no_time(Box::pin(Moderation::load(Box::new(store.moderation()))));
-        let moderation = moderation.await.unwrap();
+        let rights =
+            RightsWriter::load(private.rights().clone(), store.rights_tables(), Default::default());
+        let rights = in_no_time(Box::pin(rights)).await.unwrap();
+        let moderation = Moderation::load(Box::new(store.moderation()), private.rights().clone());
+        let moderation = in_no_time(Box::pin(moderation)).await.unwrap();
         let ingest = Ingest::start(StartIngest {
             limits,
             moderation: Arc::new(moderation),
@@ -103,7 +111,7 @@ impl Gateway {
             metrics,
             tasks: Tasks::new(),
         });
-        Self { streams, setup, store, _data_dir: data_dir }
+        Self { rights, streams, setup, store, _data_dir: data_dir }
     }
 
     /// Applies these `[[upstream]]` tables.
@@ -111,6 +119,17 @@ impl Gateway {
         let configs: Vec<UpstreamConfig> =
             serde_json::from_str(&json!(streams).to_string()).unwrap();
         self.streams.apply(&configs).await.unwrap();
+    }
+
+    /// Bans an author, or lifts the ban.
+    pub async fn set_banned(&self, author: &str, is_banned: bool) {
+        let ban = Ban::Key(PublicKey::parse(author).unwrap());
+        let change = if is_banned {
+            RightsChange::Ban(ban, String::new())
+        } else {
+            RightsChange::Unban(ban)
+        };
+        in_no_time(Box::pin(self.rights.change(change))).await.unwrap();
     }
 
     pub async fn change_rules(&self, change: Change) {

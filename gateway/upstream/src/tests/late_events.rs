@@ -75,13 +75,9 @@ async fn bans_that_are_lifted_while_a_stream_is_stopped_bring_their_events_back(
     let gateway = Gateway::start().await;
     let all = [(); 2].map(|()| aged(&Keys::generate(), 1, &[], 9 * DAY_S));
     let relay = Relay::new(Script::default(), &all);
-    let bans = [
-        (RuleList::BannedPubkeys, all[0].pubkey.to_hex()),
-        (RuleList::BannedEvents, all[1].id.to_hex()),
-    ];
-    for (list, item) in &bans {
-        gateway.change_rules(Change::moving(item, None, *list, "")).await;
-    }
+    let (author, id) = (all[0].pubkey.to_hex(), all[1].id.to_hex());
+    gateway.set_banned(&author, true).await;
+    gateway.change_rules(Change::moving(&id, None, RuleList::BannedEvents, "")).await;
     let streams = [stream("s", &relay, json!({}))];
     gateway.apply(&streams).await;
     gateway
@@ -90,9 +86,8 @@ async fn bans_that_are_lifted_while_a_stream_is_stopped_bring_their_events_back(
         })
         .await;
     gateway.apply(&[]).await;
-    for (list, item) in &bans {
-        gateway.change_rules(Change::taking(item, &[*list])).await;
-    }
+    gateway.set_banned(&author, false).await;
+    gateway.change_rules(Change::taking(&id, &[RuleList::BannedEvents])).await;
     gateway.apply(&streams).await;
     gateway.has_exactly("town", &all).await;
 }

@@ -1,14 +1,15 @@
-//! Keeps the grants of plugins through a restore.
+//! Keeps the grants of plugins, and the moderators of topics, through a restore.
 
 use std::{collections::BTreeSet, path::Path};
 
 use super::Merge;
 use crate::{
-    commands::backup::PLUGINS,
+    commands::{backup::PLUGINS, topic::moderators},
     plugins::package::{
         grants::{GrantedError, Grants},
         installed,
     },
+    tasks,
 };
 
 fn has_plugin(data_dir: &Path, id: &str) -> bool {
@@ -16,6 +17,18 @@ fn has_plugin(data_dir: &Path, id: &str) -> bool {
 }
 
 impl Merge<'_> {
+    /// Moderators are settings of a plugin, but like other rights they stay as they were.
+    pub(super) async fn keep_moderators(&self) -> std::io::Result<()> {
+        let (previous, data_dir) = (self.folder.join(PLUGINS), self.data_dir.to_owned());
+        let copied = tasks::blocking(move || {
+            moderators::copy(&previous, &data_dir.join(PLUGINS), &data_dir)
+        });
+        if let Err(failure) = copied.await? {
+            tracing::warn!("cannot keep the moderators of the previous data: {}", failure.error);
+        }
+        Ok(())
+    }
+
     /// Grants a plugin of the backup only what both sides grant. One that either side has disabled stays so.
     pub(super) fn keep_grants(&self) -> Result<(), GrantedError> {
         let mut grants = match Grants::read(&self.folder) {

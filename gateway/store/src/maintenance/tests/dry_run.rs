@@ -85,7 +85,7 @@ async fn overlapping_rules_remove_exactly_what_was_predicted() {
         let mut random = StdRng::seed_from_u64(seed);
         let rules: Vec<_> = (0..4).map(|_| random_rule(&mut random)).collect();
         let mut bench = Bench::new(storage.clone(), &rules).await;
-        bench.store.load_owners(&owners).await.unwrap();
+        bench.store.owners().set(owners.iter().copied().collect());
         let topics: [&[&str]; 4] = [&[], &["cats"], &["dogs"], &["cats", "dogs"]];
         for (batch, topics) in (0_u64..).zip(topics) {
             let event = |n: u64| {

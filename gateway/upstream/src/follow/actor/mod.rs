@@ -266,7 +266,8 @@ impl FollowActor {
         if std::mem::replace(&mut self.rules_version, version) == version {
             return false;
         }
-        let banned = self.start.moderation.rules().banned_pubkeys.keys().copied().collect();
+        let rights = self.start.moderation.rights().snapshot();
+        let banned = rights.banned_keys().map(|(key, _)| *key).collect();
         self.author_lists.set_banned(banned)
     }
 

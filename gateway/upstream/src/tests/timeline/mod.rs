@@ -6,7 +6,6 @@ mod network;
 
 use std::time::Duration;
 
-use nostr_gateway_pipeline::moderation::{Change, RuleList};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -250,14 +249,12 @@ async fn an_unbanned_author_is_read_again_from_open_and_visited_relays() {
     scene.own.store(&mention);
     let notes = [note_at(&open, &ann, DAY_S), note_at(&visited, &ann, 20 * DAY_S), mention];
     for keys in [&ann, &fan] {
-        let ban = Change::moving(hex(keys), None, RuleList::BannedPubkeys, "");
-        scene.gateway.change_rules(ban).await;
+        scene.gateway.set_banned(&hex(keys), true).await;
     }
     scene.start().await;
     assert_eq!(scene.gateway.count_stored(&notes).await, 0);
     for keys in [&ann, &fan] {
-        let unban = Change::taking(hex(keys), &[RuleList::BannedPubkeys]);
-        scene.gateway.change_rules(unban).await;
+        scene.gateway.set_banned(&hex(keys), false).await;
     }
     scene.gateway.has_stored(&notes).await;
 }

@@ -1,0 +1,76 @@
+//! Decides which rights apply after a restore. One that may have ended after the backup waits for a confirmation.
+
+use std::collections::BTreeSet;
+
+use nostr_gateway_protocol::TopicName;
+
+use super::{AccessRule, Edit, Right, SavedRights, Snapshot};
+
+/// The rights before a restore, if that data is a later state of the backup's.
+#[derive(Debug, Clone)]
+pub struct PreviousRights {
+    pub saved: SavedRights,
+    /// The names that mean the same private topic before and after the restore.
+    pub same_topics: BTreeSet<TopicName>,
+}
+
+/// `backup` has the rights of the backup, and those of the configuration.
+pub(super) fn merge(backup: &Snapshot, previous: Option<PreviousRights>) -> Edit {
+    let (SavedRights { granted, mut unconfirmed, .. }, doubtful) = match previous {
+        Some(previous) => over_own_data(backup, previous),
+        // Any right may have been removed, also in a configuration that was saved with the backup.
+        None => {
+            let all = backup.all().map(|(right, _)| right.clone());
+            (SavedRights::clone(&backup.saved), all.collect())
+        }
+    };
+
+    let doubtful = doubtful.iter().filter(|right| opens_anything(backup, right));
+    unconfirmed.extend(doubtful.map(Right::confirmed_as));
+    Edit::Replace { granted, unconfirmed }
+}
+
+/// Returns the rights as they were before the restore, and those that only the restore brings back.
+fn over_own_data(backup: &Snapshot, previous: PreviousRights) -> (SavedRights, Vec<Right>) {
+    let PreviousRights { mut saved, same_topics } = previous;
+    let is_known = |right: &Right| right.topic().is_none_or(|name| same_topics.contains(name));
+
+    // What still waits has come from another backup. This one counts instead.
+    saved.granted.retain(|right, _| {
+        is_known(right) && (backup.is_granted(right) || !saved.unconfirmed.contains(right))
+    });
+
+    // The previous data cannot tell about topics that it never had. And a restore undoes later bans, each of which
+    // has taken its key off the access list.
+    let mut doubtful = Vec::new();
+    for (right, reason) in &backup.saved.granted {
+        let was_unlisted = matches!(right, Right::Listed(_)) && saved.bans_holder_of(right);
+        if !is_known(right) || was_unlisted {
+            saved.granted.insert(right.clone(), reason.clone());
+            doubtful.push(right.clone());
+        }
+    }
+    saved.granted.retain(|right, _| {
+        !matches!(right, Right::Listed(_)) || !backup.saved.bans_holder_of(right)
+    });
+
+    let is_unbanned =
+        |right: &&Right| saved.bans_holder_of(right) && !backup.saved.bans_holder_of(right);
+    let all = saved.granted.keys().chain(backup.configured.iter());
+    doubtful.extend(all.filter(is_unbanned).cloned());
+    (saved, doubtful)
+}
+
+/// Whether the right gives access to something that is closed to others. If not, there is nothing to confirm.
+fn opens_anything(rights: &Snapshot, right: &Right) -> bool {
+    let access = rights.access();
+    match right {
+        Right::Owner(_) => rights.topics.values().any(|topic| !topic.is_for_replicas),
+        Right::Listed(_) => [access.read, access.write].contains(&AccessRule::List),
+        Right::Admin(_)
+        | Right::Reader(..)
+        | Right::Guest(..)
+        | Right::Site(..)
+        | Right::TrustedSite(_) => true,
+    }
+}

@@ -337,7 +337,7 @@ impl PrivateTopic {
         if outputs.contains(&Output::Persist) {
             let is_named = self.name_members(&next, next.admitted(), Default::default());
             self.save_with_removals(&next, &before, source).await?;
-            let has_admitted = next.admitted().any(|admission| !before.is_member(admission.member));
+            let has_admitted = next.admitted().any(|new| before.admitted().all(|old| old != new));
             let has_changed = has_admitted
                 || next.is_unconfirmed() != before.is_unconfirmed()
                 || next.is_outdated() != before.is_outdated()

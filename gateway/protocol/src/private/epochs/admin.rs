@@ -212,11 +212,11 @@ impl Epochs {
             return Err(Refusal::NotAdmin);
         }
         let mut body = self.roster().ok_or(Refusal::NotAdmin)?.body().clone();
-        for (member, admission) in &self.admissions {
-            if body.members.len() >= MAX_MEMBERS {
-                break;
+        for admission in self.admitted() {
+            if body.members.len() >= MAX_MEMBERS && !body.members.contains_key(&admission.member) {
+                continue;
             }
-            body.members.insert(*member, now);
+            body.members.entry(admission.member).or_insert(now);
             if body.invites.get(&admission.invite) == Some(&Uses::Once) {
                 body.invites.remove(&admission.invite);
             }

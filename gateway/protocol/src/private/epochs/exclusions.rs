@@ -134,13 +134,12 @@ impl Epochs {
         let before = &old.head().body().members;
         let after = &new.head().body().members;
         let forked_at = old.forked_at(new);
-        for id in before.keys().chain(self.admissions.keys()) {
+        for id in before.keys().chain(self.admissions.keys().map(|(member, _)| member)) {
             let since = before.get(id).copied();
             // The new chain cannot have excluded a member that it never knew: an admin's machine whose recovery is
             // not confirmed yet, or a member that only the old chain has listed after the fork. In a recovery,
             // the admin's key takes the place of an invite.
-            let is_recovering =
-                self.admissions.get(id).is_some_and(|by| by.invite == self.topic.admin);
+            let is_recovering = self.admissions_of(*id).any(|by| by.invite == self.topic.admin);
             let is_after_fork =
                 since.zip(forked_at).is_some_and(|(since, forked_at)| since >= forked_at);
             if !after.contains_key(id) && !is_recovering && !is_after_fork {

@@ -19,7 +19,7 @@ impl Epochs {
     /// Returns the members on the newest roster and those admitted since.
     pub fn members(&self) -> BTreeSet<MemberId> {
         let listed = self.roster().into_iter().flat_map(|roster| roster.body().members.keys());
-        listed.chain(self.admissions.keys()).copied().collect()
+        listed.chain(self.admitted().map(|admission| &admission.member)).copied().collect()
     }
 
     /// Counts the invites that can still admit a gateway. A used one stays on the roster until the next.
@@ -33,7 +33,12 @@ impl Epochs {
     /// Whether this endpoint may receive secrets, events and responses of this topic.
     pub fn is_member(&self, peer: MemberId) -> bool {
         self.roster().is_some_and(|roster| roster.body().members.contains_key(&peer))
-            || self.admissions.contains_key(&peer)
+            || self.admissions_of(peer).next().is_some()
+    }
+
+    pub(super) fn admissions_of(&self, member: MemberId) -> impl Iterator<Item = &Admission> {
+        let all_invites = (member, [0; 32])..=(member, [u8::MAX; 32]);
+        self.admissions.range(all_invites).map(|(_, admission)| admission)
     }
 
     /// Whether to respond to an endpoint that identified the topic, or to treat the topic as unknown.
@@ -66,12 +71,13 @@ impl Epochs {
     fn fits(&self, admission: &Admission, source: Source) -> bool {
         let Some(roster) = self.roster() else { return false };
         let Some(uses) = roster.body().invites.get(&admission.invite) else { return false };
-        if roster.body().members.contains_key(&admission.member) {
+
+        // A member that returns needs no admission, but it still uses up an invite for one gateway.
+        let is_returning = self.is_member(admission.member);
+        if is_returning && *uses != Uses::Once {
             return false;
         }
-        if let Some(known) = self.admissions.get(&admission.member) {
-            return known == admission;
-        }
+
         // If another member has admitted it, the admission counts, so that this gateway pauses.
         if source == Source::Holder && self.is_lost_exclusion(admission.member) {
             return false;
@@ -84,16 +90,18 @@ impl Epochs {
             return source == Source::Member
                 && admission.rank(&self.topic) < other.rank(&self.topic);
         }
-        roster.body().members.len() + self.admissions.len() < MAX_MEMBERS
+
+        let listed = if is_returning { 0 } else { roster.body().members.len() };
+        listed + self.admissions.len() < MAX_MEMBERS
     }
 
     fn users(&self, invite: &[u8; 32]) -> impl Iterator<Item = &Admission> {
         self.admissions.values().filter(move |one| one.invite == *invite)
     }
 
-    /// Adds an admitted member. Returns whether anything changed.
+    /// Adds an admission. Returns whether anything changed.
     pub(super) fn admit(&mut self, admission: Admission, source: Source) -> bool {
-        if self.admissions.contains_key(&admission.member) {
+        if self.admissions.contains_key(&(admission.member, admission.invite)) {
             return false;
         }
         self.is_admissible(&admission, source) && self.admit_checked(admission, source)
@@ -108,7 +116,7 @@ impl Epochs {
         if uses == Some(&Uses::Once) {
             self.admissions.retain(|_, other| other.invite != admission.invite);
         }
-        self.admissions.insert(admission.member, admission);
+        self.admissions.insert((admission.member, admission.invite), admission);
         true
     }
 }

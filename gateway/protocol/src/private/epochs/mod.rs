@@ -176,8 +176,8 @@ pub struct Epochs {
     admission: Option<Admission>,
     /// At most [`MAX_HELD`].
     held: Vec<Held>,
-    /// Members admitted since the newest roster. Together with those on it, at most `MAX_MEMBERS`.
-    admissions: BTreeMap<MemberId, Admission>,
+    /// By member and invite: those that add a member to the newest roster, or use up one of its invites.
+    admissions: BTreeMap<(MemberId, [u8; 32]), Admission>,
     /// Recent actions of the admin, which another gateway with the admin's key may undo unknowingly.
     pending_actions: Vec<AdminAction>,
     /// Those that this gateway has seen, on any chain.

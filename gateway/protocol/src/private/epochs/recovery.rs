@@ -21,7 +21,7 @@ impl Epochs {
         self.admission.is_some_and(|own| own.invite == self.topic.admin)
     }
 
-    /// The admissions that no roster lists yet.
+    /// The admissions whose member no roster lists yet, or whose used invite it still has.
     pub fn admitted(&self) -> impl Iterator<Item = &Admission> {
         self.admissions.values()
     }
@@ -56,7 +56,7 @@ impl Epochs {
             return None;
         }
         if !self.is_member(admission.member) && self.members().len() < MAX_MEMBERS {
-            self.admissions.insert(admission.member, admission);
+            self.admissions.insert((admission.member, admission.invite), admission);
         }
         Some(newest)
     }

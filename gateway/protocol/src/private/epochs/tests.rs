@@ -131,6 +131,41 @@ fn refusal(outputs: &[Output]) -> Option<Refusal> {
 }
 
 #[test]
+fn a_returning_member_uses_up_an_invite_for_one_gateway() {
+    // Member 4 is on the roster. Member 5 is only admitted, because the admin is away.
+    for returning in [4, 5] {
+        let (mut all, for_many) = private_topic(4);
+        let [admin, first, second, _] = &mut all[..] else { unreachable!() };
+        let invites = [(); 2].map(|()| admin.invite(Uses::Once));
+        assert!(meet(first, admin) && meet(second, admin));
+        assert!(meet(&mut Member::accept(5, &for_many), first));
+
+        for invite in &invites {
+            assert!(meet(&mut Member::accept(returning, invite), first));
+        }
+        assert!(meet(second, first) && meet(admin, second));
+        admin.now += 100;
+        admin.rotate(&[], 0);
+
+        let roster = admin.epochs.roster().unwrap().body();
+        assert_eq!(
+            (roster.invites.len(), roster.members.len(), roster.members[&id(4)]),
+            (1, 5, NOW)
+        );
+        for member in [admin, first, second] {
+            assert_eq!(member.epochs.usable_invites(), 1);
+            for invite in &invites {
+                assert!(!meet(&mut Member::accept(9, invite), member));
+
+                let mut repeating = Member::accept(returning, invite);
+                assert!(meet(&mut repeating, member));
+                assert_eq!(repeating.head(), member.head());
+            }
+        }
+    }
+}
+
+#[test]
 fn any_member_admits_the_holder_of_an_invite() {
     let (mut all, invite) = private_topic(3);
     let mut newcomer = Member::accept(9, &invite);

@@ -1,6 +1,7 @@
 //! The `[files]` section of the configuration.
 
-use nostr_gateway_pipeline::section;
+use nostr_gateway_pipeline::{section, settings::checks};
+use nostr_gateway_protocol::PublicKey;
 
 const MAX_BYTES: i128 = 1_000_000_000_000_000;
 
@@ -14,5 +15,7 @@ section! {
         /// Bytes for the files that are never evicted: uploads, and the files of notes that an owner wrote or a client
         /// published here. Beyond it, uploads are refused. All guests together may use half of it.
         uploads_bytes: u64 = 10_000_000_000, Number(0, MAX_BYTES);
+        /// Public keys whose files are never evicted, and count against `uploads_bytes`. This grants them nothing.
+        keep_authors: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
     }
 }

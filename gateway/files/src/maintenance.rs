@@ -47,7 +47,8 @@ impl Files {
             let has_removals = private.has_removed_members(&topic);
             members.insert(topic, Members { others, has_removals });
         }
-        Rule { owners: owners.all(), members }
+        let kept_authors = self.config.keep_authors.iter().copied().collect();
+        Rule { owners: owners.all(), kept_authors, members }
     }
 
     pub(crate) async fn maintain(&self) {

@@ -25,7 +25,7 @@ pub enum Reason {
     Copy,
     /// The same, but the gateway that kept it may no longer be a member.
     Orphan,
-    /// A client has published a note here that names it.
+    /// A client has published a note here that names it, or its author is in `files.keep_authors`.
     Published,
     /// It was uploaded here.
     Uploaded,
@@ -76,6 +76,7 @@ pub struct Place {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule {
     pub owners: Arc<BTreeSet<PublicKey>>,
+    pub kept_authors: BTreeSet<PublicKey>,
     /// Of each joined topic.
     pub members: BTreeMap<TopicName, Members>,
 }
@@ -123,7 +124,7 @@ impl Rule {
     fn reason_of_note(&self, note: &FileNote, facts: &FileFacts) -> Reason {
         if self.owners.contains(&note.author) {
             Reason::Owner
-        } else if note.is_local {
+        } else if note.is_local || self.kept_authors.contains(&note.author) {
             Reason::Published
         } else if let Some((topic, keeper)) = entry(facts, &note.topic) {
             self.reason_of_copy(topic, *keeper)

@@ -147,8 +147,12 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let config =
-            FilesConfig { others_bytes: LIMIT, uploads_bytes: LIMIT, max_file_bytes: LIMIT };
+        let config = FilesConfig {
+            keep_authors: Vec::new(),
+            others_bytes: LIMIT,
+            uploads_bytes: LIMIT,
+            max_file_bytes: LIMIT,
+        };
         let lives = (0..FILES).map(|file| (file, Life::default())).collect();
         Self { lives, rule: Rule::default(), now: 0, catalog: Catalog::new(config), evictions: 0 }
     }

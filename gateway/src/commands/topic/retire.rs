@@ -85,8 +85,8 @@ impl TopicCopies {
         }
         if self.files.evictable > 0 {
             risks.push(format!(
-                "{} only where eviction is possible; on the gateway that takes over, run `owner add` for the \
-                 authors (it must be newer than 0.3.0)",
+                "{} only where eviction is possible; on the gateway that takes over, add the authors to \
+                 files.keep_authors (it must be newer than 0.4.0)",
                 files_are(self.files.evictable)
             ));
         }

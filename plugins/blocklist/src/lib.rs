@@ -10,7 +10,7 @@ mod rules;
 
 use nostr_gateway_plugin::{
     Context, Event, EventFilter, Verdict, config, export_event_filter, log, lookup,
-    mutes::MUTE_LIST, traffic,
+    mutes::MUTE_LIST, reports, traffic,
 };
 
 use mutes::{MOST_TAGS, Mutes};
@@ -42,12 +42,23 @@ impl EventFilter for Blocklist {
     }
 
     fn evaluate(&mut self, event: Event, context: Context) -> Verdict {
-        let mut refused = self.rules.refuse(&event);
+        // A moderator's report quotes what it objects to, and hides nothing if it is refused.
+        let only_author = reports::is_by_moderator(&event).then(|| Event {
+            tags: Vec::new(),
+            content: String::new(),
+            ..event.clone()
+        });
+        let mut refused = match &only_author {
+            Some(report) => self.rules.refuse_author(report),
+            None => self.rules.refuse(&event),
+        };
+
         if !self.mutes.is_empty() && !traffic::is_local_signer_or_wallet(&event, &context) {
             self.mutes.refresh(context.received_at, tags_of);
-
-            refused = refused.or_else(|| self.mutes.refuse(&event, context.received_at));
+            let checked = only_author.as_ref().unwrap_or(&event);
+            refused = refused.or_else(|| self.mutes.refuse(checked, context.received_at));
         }
+
         self.mutes.heard(&event, context.received_at);
         match refused {
             Some(why) => Verdict::Reject(self.reason.clone().unwrap_or_else(|| why.to_owned())),

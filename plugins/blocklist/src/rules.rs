@@ -83,14 +83,10 @@ impl Rules {
 
     /// Returns the reason for refusing an event, if any.
     pub fn refuse(&mut self, event: &Event) -> Option<&'static str> {
-        let by_author = |event: &Event| {
-            keys::parse(&event.pubkey).is_some_and(|key| self.authors.contains(&key))
-        };
-        if !self.authors.is_empty()
-            && (by_author(event) || references::embedded(event).iter().any(by_author))
-        {
-            return Some("this author is on the blocklist");
+        if let Some(why) = self.refuse_author(event) {
+            return Some(why);
         }
+
         let content = text::content(event);
         if !self.words.is_empty() && self.has_word(event, &content) {
             return Some("a word is on the blocklist");
@@ -110,6 +106,16 @@ impl Rules {
             // Refused, because such content is crafted against the patterns.
             None => Some("this content is too expensive to check"),
         }
+    }
+
+    /// Like [`Self::refuse`], without the rules for content.
+    pub fn refuse_author(&self, event: &Event) -> Option<&'static str> {
+        let by_author = |event: &Event| {
+            keys::parse(&event.pubkey).is_some_and(|key| self.authors.contains(&key))
+        };
+        let is_blocked = !self.authors.is_empty()
+            && (by_author(event) || references::embedded(event).iter().any(by_author));
+        is_blocked.then_some("this author is on the blocklist")
     }
 
     fn has_whole_word(&self, text::Readable { text, links }: &text::Readable) -> bool {

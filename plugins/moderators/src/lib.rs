@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use nostr_gateway_plugin::{
     Context, Event, EventFilter, Verdict, config, export_event_filter, facts, hiding,
     known_authors, lookup,
-    mutes::{MUTE_LIST, MuteList},
+    mutes::{MUTE_LIST, Mute, MuteList},
     now, references,
     reports::REPORT,
 };
@@ -81,19 +81,31 @@ impl EventFilter for Moderators {
 impl Moderators {
     /// Hides the event in each topic in which a moderator objects to it, or to what it reposts.
     fn hide(&mut self, event: &Event, topics: &[String], now: u64) {
+        let is_repost = references::reposted(event).is_some();
         let originals = originals(event);
         let shown = std::iter::once(event).chain(&originals);
         let shown = Vec::from_iter(shown.map(|event| (event, reports::about(event))));
         for (topic, moderators) in topics.iter().filter_map(|name| self.topics.get_key_value(name))
         {
-            // Otherwise a moderator who mutes a word could not explain why.
-            let mut others = moderators.iter().filter(|moderator| **moderator != event.pubkey);
-            let objection = others.find_map(|moderator| {
-                let list = self.lists.get_mut(moderator)?.current(moderator);
-                let mut foreign = shown.iter().filter(|(event, _)| event.pubkey != *moderator);
-                foreign.find_map(|(event, reports)| {
-                    let muted = || list.find_direct(event, now).map(mutes::reason);
-                    Some((moderator, reports.get(moderator).cloned().or_else(muted)?))
+            // An objection to a repost itself comes first, because it outlasts an `unhide` of the original.
+            let objection = shown.iter().enumerate().find_map(|(depth, (inner, reports))| {
+                // Otherwise a moderator who mutes a word could not explain why.
+                let mut others =
+                    moderators.iter().filter(|key| ![&event.pubkey, &inner.pubkey].contains(key));
+                others.find_map(|moderator| {
+                    let list = self.lists.get_mut(moderator)?.current(moderator);
+                    let (reason, is_for_original) = match reports.get(moderator) {
+                        Some(reason) => (reason.clone(), depth > 0),
+                        None => {
+                            // A repost is in the thread of its original.
+                            let mute = list.find_direct(inner, now)?;
+                            let is_for_original =
+                                depth > 0 || is_repost && matches!(mute, Mute::Thread);
+                            (mutes::reason(mute), is_for_original)
+                        }
+                    };
+                    let prefix = if is_for_original { "repost of a hidden event: " } else { "" };
+                    Some((moderator, format!("{prefix}{reason}")))
                 })
             });
             if let Some((moderator, reason)) = objection {

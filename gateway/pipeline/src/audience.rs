@@ -47,6 +47,8 @@ pub enum LocalReason {
     Mirrored,
     /// A plugin that gets only public events did not accept it when its sharing was due.
     Filtered,
+    /// A request from a client without access that has deleted nothing here.
+    NoEffect,
 }
 
 impl LocalReason {
@@ -62,6 +64,7 @@ impl LocalReason {
             Self::Fetched | Self::Mirrored => "fetched",
             Self::Group => "group",
             Self::Filtered => "filtered",
+            Self::NoEffect => "no_effect",
             Self::Barred => "kind",
         }
     }
@@ -83,6 +86,7 @@ impl LocalReason {
             }
             Self::Group => "it has an h tag, so it is for the members of a group (NIP-29)",
             Self::Mirrored => "a stream brought it, and it is personal or for a group",
+            Self::NoEffect => "it deletes nothing here, and its sender may not write here",
             Self::Barred => "such events are not shared",
             Self::Filtered => "a plugin did not accept it for sharing; see `nostr-gateway refused`",
             Self::Waiting => "it is not shared yet, because it may belong in a private topic",

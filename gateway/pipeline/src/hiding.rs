@@ -16,6 +16,13 @@ pub struct Hide {
     pub by: Option<PublicKey>,
 }
 
+impl Hide {
+    /// Whether it hides a repost only because of the reposted event. Plugins say so by the beginning of the reason.
+    pub fn is_for_original(&self) -> bool {
+        self.reason.starts_with("repost of ")
+    }
+}
+
 /// Where the event of a log entry is hidden.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Hidden {

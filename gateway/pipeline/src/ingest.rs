@@ -100,7 +100,7 @@ impl Ingest {
 
     /// Whether the operator's rules currently refuse an event.
     pub fn is_banned(&self, event: &Event) -> bool {
-        self.moderation.refusal(event).is_some()
+        self.moderation.refusal(event).is_some() || self.moderation.refusal_of_kind(event).is_some()
     }
 
     /// The handle for recording events that are refused before they are submitted.
@@ -300,14 +300,15 @@ impl Ingest {
     /// Dropping that task withdraws the event.
     fn enqueue(
         &self,
-        candidate: Candidate,
+        mut candidate: Candidate,
         account: Option<Account>,
         keeps_account: bool,
         forward: Option<Forward>,
         reply: Reply,
     ) -> Option<OwnedTask<()>> {
         let now = unix_now();
-        let Prechecked { topics, vanish } = match self.precheck(&candidate, now) {
+        let Prechecked { topics, vanish, is_redirected } = match self.precheck(&mut candidate, now)
+        {
             Ok(prechecked) => prechecked,
             Err(refusal) => {
                 reply.send(refusal);
@@ -317,7 +318,8 @@ impl Ingest {
         let Candidate { event, origin, target } = candidate;
         let is_imported = matches!(origin, Origin::Import);
         let evaluation = move |event, reply, permits| {
-            let way = WayIn { origin, target, topics, received_at: now, keeps_account };
+            let way =
+                WayIn { origin, target, topics, received_at: now, keeps_account, is_redirected };
             Job::Evaluate(Box::new(Evaluation {
                 event,
                 way,

@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
-use nostr_gateway_protocol::{Event, EventId, Reason, kinds};
+use nostr_gateway_protocol::{Event, EventId, Reason, embedded, kinds};
 use tokio::sync::watch;
 
 use super::{PeerId, Rights, StoreError, rights::Ban};
@@ -231,12 +231,26 @@ impl Moderation {
         if self.rights.snapshot().is_banned(Ban::Key(event.pubkey)) {
             return Some(Reason::blocked("the author is banned"));
         }
-        let listed =
-            rules.allowed_kinds.is_empty() || rules.allowed_kinds.contains_key(&event.kind);
-        if !listed || rules.disallowed_kinds.contains_key(&event.kind) {
-            return Some(Reason::blocked(format!("kind {} is not accepted", event.kind)));
+
+        let is_banned = |id: &EventId| rules.banned_events.contains_key(id);
+        if !rules.banned_events.is_empty() && embedded::originals(event).iter().any(is_banned) {
+            return Some(Reason::blocked("this is a repost of a banned event"));
         }
-        None
+
+        // Only a worker knows whether a request deletes a stored event, which no list of kinds stops.
+        if event.kind == kinds::DELETION { None } else { self.refusal_of_kind(event) }
+    }
+
+    /// Why the lists of kinds refuse the event, or `None`.
+    pub(crate) fn refusal_of_kind(&self, event: &Event) -> Option<Reason> {
+        let rules = self.rules.load();
+        let is_listed =
+            rules.allowed_kinds.is_empty() || rules.allowed_kinds.contains_key(&event.kind);
+        let is_accepted = is_listed && !rules.disallowed_kinds.contains_key(&event.kind);
+        if is_accepted || rules.allowed_events.contains_key(&event.id) {
+            return None;
+        }
+        Some(Reason::blocked(format!("kind {} is not accepted", event.kind)))
     }
 
     /// Whether this event is banned by its id.

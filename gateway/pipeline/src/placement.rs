@@ -10,6 +10,7 @@ mod deferral;
 mod following;
 mod mail;
 mod remarks;
+mod rooms;
 mod rules;
 mod topics;
 mod widening;
@@ -17,10 +18,12 @@ mod widening;
 use nostr_gateway_protocol::{Event, Reason, TopicName, kinds};
 
 use super::{
-    Audience, LocalReason, Origin, Placement, Remark, Routing, SharingRule, Target, Viewer,
+    Audience, LocalReason, Origin, Placement, PrivateTopics, Remark, Routing, SharingRule, Target,
+    Viewer,
 };
 
 pub use deferral::{Awaited, DeferredSharing};
+pub(crate) use rooms::redirect;
 
 const WAITING: Audience = Audience::Local(LocalReason::Waiting);
 
@@ -35,6 +38,8 @@ pub(super) struct WayIn {
     pub received_at: u64,
     /// A stored event stays in its budget, even if this copy has no account.
     pub keeps_account: bool,
+    /// The target is the topic of the event's room, although its client has used another URL: see [`redirect`].
+    pub is_redirected: bool,
 }
 
 impl WayIn {
@@ -79,14 +84,19 @@ pub struct Related {
 
 impl Related {
     /// Whether an answer that waits for its target must go on waiting.
-    pub fn lacks_target(&self) -> bool {
-        let is_private = self.answered.iter().any(makes_answers_private);
+    pub fn lacks_target(&self, private: &PrivateTopics) -> bool {
+        let is_private = self.answered.iter().any(|target| is_secret(target, private));
         !is_private && (self.answers_waiting || !self.hinted_topics.is_empty())
     }
 }
 
 fn makes_answers_private(target: &Placement) -> bool {
     matches!(target.audience, Audience::Private | Audience::Isolated) && !target.is_from_relay
+}
+
+/// Whether some clients must not learn of this event by an answer.
+fn is_secret(target: &Placement, private: &PrivateTopics) -> bool {
+    makes_answers_private(target) && private.audience_for_clients(target) != Audience::Public
 }
 
 /// What plugins have said about the topics of an event.
@@ -125,6 +135,8 @@ pub(super) fn place(
     }
 
     let placing = Placing { event, way, related, plugins, routing };
+    placing.check_intrusion()?;
+
     let mut placed = placing.as_new()?;
     if let Some(present) = &related.present {
         placed = placing.as_known(placed, present, conceal_presence)?;
@@ -247,8 +259,12 @@ impl Placing<'_> {
                 .is_some_and(|viewer| viewer.is_trusted() || viewer.is_author(self.event))
     }
 
+    /// Leaves out the topics that a plugin or a room keeps the event from.
     fn allowed(&self, topics: impl IntoIterator<Item = TopicName>) -> Vec<TopicName> {
-        topics.into_iter().filter(|topic| !self.plugins.withheld.contains(topic)).collect()
+        topics
+            .into_iter()
+            .filter(|topic| !self.plugins.withheld.contains(topic) && !self.intrudes_into(topic))
+            .collect()
     }
 
     fn client(&self) -> Option<&Viewer> {

@@ -6,11 +6,14 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use nostr_gateway_protocol::{PublicKey, TopicName, room::RoomId};
+use nostr_gateway_protocol::{
+    Event, PublicKey, TopicName,
+    room::{self, RoomId},
+};
 use parking_lot::Mutex;
 
 use super::{
-    Origin, PeerId, WayOut,
+    Audience, Origin, PeerId, Placement, WayOut,
     rights::{AccessConfig, Right, Rights, TopicFacts},
 };
 
@@ -120,6 +123,33 @@ impl PrivateTopics {
 
     pub fn room(&self, name: &TopicName) -> Option<Arc<Room>> {
         self.list().get(name)?.room.clone()
+    }
+
+    /// Whether the event is for the room of this topic. A stopped gateway does not know the ids of its rooms, so any
+    /// id of that form counts then.
+    pub(super) fn may_be_for_room(&self, name: &TopicName, event: &Event) -> bool {
+        self.has(name, |topic| match &topic.room {
+            Some(room) => room::ids_in(event).contains(&room.id),
+            None => topic.is_joined && !topic.is_for_replicas && !room::ids_in(event).is_empty(),
+        })
+    }
+
+    pub fn is_for_replicas(&self, name: &TopicName) -> bool {
+        self.has(name, |topic| topic.is_for_replicas)
+    }
+
+    /// Whether any topic is closed to some clients.
+    pub(super) fn has_closed_topic(&self) -> bool {
+        self.list().values().any(|topic| !topic.is_for_replicas)
+    }
+
+    /// The audience of an event as clients see it: all of them read a topic of replicas.
+    pub fn audience_for_clients(&self, placement: &Placement) -> Audience {
+        let is_at_replicas = || placement.topics.iter().any(|name| self.is_for_replicas(name));
+        match placement.audience {
+            Audience::Private if is_at_replicas() => Audience::Public,
+            audience => audience,
+        }
     }
 
     pub fn set_progress(&self, name: &TopicName, progress: TopicProgress) {

@@ -16,6 +16,10 @@ pub enum Remark {
     TooLong,
     /// It answers an event of this private topic.
     Answer(TopicName),
+    /// It is for the room of this private topic, and was sent to another URL.
+    Room(TopicName),
+    /// It is public, and names a private event.
+    NamesPrivate,
     /// It answers events of several private topics, which the text must not name.
     NotShared,
     /// It is an answer that is not shared yet.
@@ -82,6 +86,12 @@ impl fmt::Display for Remark {
                     f,
                     "sent only to the private topic {topic}, because it refers to an event there"
                 )
+            }
+            Self::Room(topic) => {
+                write!(f, "sent only to the private topic {topic}, because it is for its room")
+            }
+            Self::NamesPrivate => {
+                f.write_str("warning: this event is public, although it names a private one")
             }
             Self::CopiesRemain(why) => {
                 write!(f, "the request does not reach all copies of its targets: {why}")

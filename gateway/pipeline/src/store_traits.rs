@@ -145,6 +145,7 @@ pub enum DiscardReason {
 /// Events that the operator deletes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Removal {
+    /// With its reposts, unless they are allowed.
     Event(EventId),
     Author {
         key: PublicKey,

@@ -80,7 +80,7 @@ impl ClientHeaders {
     }
 }
 
-/// A relation of a viewer to an event. The store looks it up only if the audience depends on it.
+/// A fact about a viewer and an event. The store looks it up only if the audience depends on it.
 #[derive(Clone, Copy, Debug)]
 pub enum Relation {
     /// The viewer may use one of the event's private topics.
@@ -91,6 +91,10 @@ pub enum Relation {
     Author,
     /// It is the client that first wrote the event.
     Writer,
+    /// The event is for a room that the viewer does not read.
+    OutsideRoom,
+    /// The event deletes drafts, wallets or app data, and so reveals their addresses.
+    DeletesPersonal,
 }
 
 impl From<Role> for Viewer {
@@ -177,6 +181,24 @@ impl Viewer {
         self.permissions.rooms.iter().filter(|(name, _)| self.may_read_topic(name))
     }
 
+    /// The topics of all rooms that the event is for, also of those that the viewer may not know of.
+    pub(crate) fn rooms_of(&self, event: &Event) -> Vec<&TopicName> {
+        let rooms = &self.permissions.rooms;
+        let ids = if rooms.is_empty() { Vec::new() } else { room::ids_in(event) };
+        rooms.iter().filter(|(_, id)| ids.contains(id)).map(|(name, _)| name).collect()
+    }
+
+    /// See [`Relation::OutsideRoom`].
+    pub fn is_outside_room_of(&self, event: &Event) -> bool {
+        self.rooms_of(event).iter().any(|topic| !self.readable_topics().contains(*topic))
+    }
+
+    /// Whether the event goes to a room that the viewer may write to, whatever its URL.
+    pub fn writes_to_room(&self, event: &Event) -> bool {
+        let is_writable = |topic: &&TopicName| self.may_write_topic(topic);
+        kinds::personal_kind(event).is_none() && self.rooms_of(event).iter().any(is_writable)
+    }
+
     /// The topic whose room has this id, if it may use that.
     pub fn topic_of_room(&self, id: &str) -> Option<&TopicName> {
         let id = RoomId::parse(id)?;
@@ -203,24 +225,20 @@ impl Viewer {
         audience: Audience,
         mut is: impl FnMut(Relation) -> Result<bool, E>,
     ) -> Result<bool, E> {
-        let is_restricted = match (self.role(), audience) {
-            (Role::Operator, _)
-            | (_, Audience::Public)
-            | (Role::Relay { .. }, Audience::Local(LocalReason::Mirrored)) => return Ok(true),
-            (Role::Relay { gets_local }, Audience::Local(reason)) => {
-                return Ok(gets_local
-                    && !reason.is_inherent()
-                    && !matches!(reason, LocalReason::Waiting | LocalReason::Filtered));
-            }
-            (Role::Relay { .. }, _) => return Ok(false),
-            (role, _) => {
-                (role == Role::Page || self.is_visitor()) && audience.is_hidden_from_pages(kind)
-            }
-        };
+        match (self.role(), audience) {
+            (Role::Operator, _) | (_, Audience::Public) => return Ok(true),
+            (Role::Relay { gets_local }, _) => return Ok(relay_gets(audience, gets_local)),
+            _ => {}
+        }
+
         let is_in_audience = match audience {
             Audience::Isolated | Audience::Local(LocalReason::Waiting) => {
                 self.permissions.reads_isolated
                     || self.permissions.reads_own_isolated && is(Relation::Writer)?
+            }
+            // An import or an earlier release has stored it outside its room.
+            Audience::Local(LocalReason::Group) if !self.permissions.rooms.is_empty() => {
+                !is(Relation::OutsideRoom)?
             }
             Audience::Public | Audience::Local(_) => true,
             Audience::Private => is(Relation::TopicReader)?,
@@ -228,10 +246,15 @@ impl Viewer {
         };
         let has_parties = audience == Audience::Parties || kind == kinds::DELETION;
         let reads = is_in_audience || has_parties && !self.keys.is_empty() && is(Relation::Party)?;
-        Ok(reads
-            && (!is_restricted
-                || !self.is_visitor() && is(Relation::Writer)?
-                || is(Relation::Author)?))
+        if !reads || self.role() != Role::Page && !self.is_visitor() {
+            return Ok(reads);
+        }
+
+        // Pages and visitors get only their own drafts, wallets and app data.
+        let is_private_deletion = kind == kinds::DELETION && audience == Audience::Private;
+        let is_personal = audience.is_hidden_from_pages(kind)
+            || is_private_deletion && is(Relation::DeletesPersonal)?;
+        Ok(!is_personal || !self.is_visitor() && is(Relation::Writer)? || is(Relation::Author)?)
     }
 
     /// [`Self::may_read`] for an event in memory. It knows only the author of a deletion request.
@@ -250,6 +273,8 @@ impl Viewer {
                 Relation::Party => self.is_party(event),
                 Relation::Author => self.is_author(event),
                 Relation::Writer => self.is_writer(reach.writer),
+                Relation::OutsideRoom => self.is_outside_room_of(event),
+                Relation::DeletesPersonal => kinds::personal_kind(event).is_some(),
             })
         });
         reads
@@ -296,7 +321,7 @@ impl Viewer {
         Self { was_local_user: Some(is_local_user), ..self }
     }
 
-    /// Whether it may not write, except for the event at hand (`access.open_to_replies`).
+    /// Whether it may not write, except for the event at hand: a request to vanish, or `access.open_to_replies`.
     pub const fn is_outsider(&self) -> bool {
         self.is_outsider
     }
@@ -399,6 +424,17 @@ impl Viewer {
 
     fn reads_any(&self, topics: &[TopicName]) -> bool {
         topics.iter().any(|topic| self.readable_topics().contains(topic))
+    }
+}
+
+/// Whether another relay gets an event that is not public: see [`Role::Relay`].
+const fn relay_gets(audience: Audience, gets_local: bool) -> bool {
+    use LocalReason::{Filtered, Mirrored, NoEffect, Waiting};
+    match audience {
+        Audience::Local(Mirrored) => true,
+        Audience::Local(Waiting | Filtered | NoEffect) => false,
+        Audience::Local(reason) => gets_local && !reason.is_inherent(),
+        _ => false,
     }
 }
 

@@ -39,6 +39,7 @@ mod scripted_http;
 mod shadow_waits;
 mod summary;
 pub mod test_run;
+pub mod used_lists;
 mod wasm;
 
 #[cfg(test)]

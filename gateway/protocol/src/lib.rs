@@ -21,6 +21,7 @@
 
 pub mod client_message;
 pub mod context;
+pub mod embedded;
 pub mod event;
 pub mod filter;
 pub mod frame;

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fmt};
 use zeroize::Zeroizing;
 
 use crate::{
-    Event, Filter, Prefix, PublicKey, Reason, Tag, TopicName,
+    Event, Filter, Prefix, PublicKey, Reason, Tag, TopicName, embedded,
     event::Signer,
     hex,
     nip19::Address,
@@ -68,6 +68,16 @@ pub fn refusal(kind: u16, topic: &TopicName) -> Reason {
     Reason::restricted(format!(
         "this room is a private topic, which clients cannot change; use `nostr-gateway {command}`"
     ))
+}
+
+/// The values of the event's `h` tags, and of those of the events inside it, that have the form of a room's id.
+pub fn ids_in(event: &Event) -> Vec<RoomId> {
+    let mut ids = Vec::from_iter(event.tag_values("h").filter_map(RoomId::parse));
+    for inner in embedded::events(event) {
+        let tags = inner["tags"].as_array().into_iter().flatten().filter(|tag| tag[0] == "h");
+        ids.extend(tags.filter_map(|tag| RoomId::parse(tag[1].as_str()?)));
+    }
+    ids
 }
 
 /// The id of a room. It is the same at all members, and in all epochs.

@@ -1,5 +1,5 @@
-//! What clients that may not write can still publish (`access.open_to_replies`): direct messages to owners and
-//! listed keys, answers to their events, and requests to delete such answers.
+//! What clients that may not write can still publish: requests to vanish (NIP-62), and with `access.open_to_replies`
+//! direct messages to owners and listed keys, answers to their events, and requests to delete such answers.
 
 use nostr_gateway_pipeline::{
     Audience, LocalReason, StoreError, context::Referenced, rights::Action,
@@ -15,6 +15,9 @@ const OTHER_ANSWERS: [u16; 5] = [1_018, 1_244, 9_321, 9_802, 31_925];
 impl Relay {
     /// Whether an outsider's event of this kind is worth a look at the store.
     pub(crate) fn may_take_from_outsider(&self, kind: u16) -> bool {
+        if kind == kinds::VANISH {
+            return true;
+        }
         self.rights.snapshot().access().is_open_to_replies()
             && (MESSAGES.contains(&kind)
                 || context::ANSWER_KINDS.contains(&kind)
@@ -23,6 +26,10 @@ impl Relay {
 
     /// Whether an outsider may publish the event. Its signature is not checked yet.
     pub(crate) async fn takes_from_outsider(&self, event: &Event) -> Result<bool, StoreError> {
+        if event.kind == kinds::VANISH {
+            return Ok(true);
+        }
+
         // The refusal makes its app authenticate. Otherwise the event would be treated like an outsider's.
         if self.rights.snapshot().permits(&event.pubkey, Action::Write) {
             return Ok(false);

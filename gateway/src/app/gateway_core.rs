@@ -18,8 +18,8 @@ use crate::{
     data_dir::DataDir,
     metrics::Metrics,
     pipeline::{
-        EventWriter, Ingest, JoinedTopics, Moderation, Policy, PrivateTopics, Rights, Routes,
-        Routing, StartIngest, StoreError, StreamScopes, TopicStore,
+        Budgets, EventWriter, Ingest, JoinedTopics, Moderation, Policy, PrivateTopics, Rights,
+        Routes, Routing, StartIngest, StoreError, StreamScopes, TopicStore,
         refusals::Refusals,
         rights::{Right, RightsWriter},
     },
@@ -103,6 +103,12 @@ impl GatewayCore {
         let plugins = Arc::new(load_plugins(config, data_dir, services).await?);
         let rules = RulesFingerprint::new(config, data_dir, store.clone());
         let fingerprint = rules.clone();
+        let keep_lists = used_lists_updater(
+            plugins.dir().to_owned(),
+            data_dir.path().to_owned(),
+            store.budgets(),
+        );
+        tasks::blocking(keep_lists.clone()).await.context("cannot read the plugins' settings")?;
         let saved = tasks::blocking(move || fingerprint.save()).await;
         saved.context("cannot save the fingerprint of the rules")??;
         let joined = JoinedTopics::new(config.topics.join.iter().cloned());
@@ -130,6 +136,7 @@ impl GatewayCore {
         .context("cannot start the pipeline")?;
         let changed = ingest.policy_changes();
         let watching = plugins.watch(move || {
+            keep_lists();
             changed();
             if let Err(error) = rules.save() {
                 tracing::error!("{error:#}");
@@ -287,6 +294,17 @@ impl RulesFingerprint {
         std::fs::read(&self.grants).unwrap_or_default().hash(&mut hash);
         let saved = self.store.set_rules_fingerprint(hash.finish().cast_signed());
         saved.context("cannot save the fingerprint of the rules")
+    }
+}
+
+/// Returns a blocking function that tells the store which lists the plugins use.
+fn used_lists_updater(
+    plugins_dir: PathBuf,
+    data_dir: PathBuf,
+    budgets: Budgets,
+) -> impl Fn() + Clone {
+    move || {
+        budgets.authors().set_used_lists(plugins::used_lists::of_installed(&plugins_dir, &data_dir))
     }
 }
 

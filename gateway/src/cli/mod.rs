@@ -181,9 +181,9 @@ enum Command {
     Refused(refused::RefusedArgs),
     /// Hide an event and its reposts from this gateway's clients, search and streams
     ///
-    /// It stays stored, and peers still get it. With or without a running gateway.
+    /// It stays stored, and peers still get it. It need not be stored yet. With or without a running gateway.
     Hide(Printed<Hide>),
-    /// Show a hidden event again
+    /// Show a hidden event and its reposts again
     ///
     /// If a plugin has hidden it, plugins cannot hide it again. With or without a running gateway.
     Unhide(Printed<Unhide>),
@@ -199,7 +199,7 @@ enum Command {
     /// Ban a key, an event, an address or a peer
     ///
     /// Events of a banned key are refused from every source, and its stored events are deleted; the same for
-    /// one event. Clients at a banned address cannot connect. A banned peer is disconnected, not dialed and
+    /// one event and its reposts. Clients at a banned address cannot connect. A banned peer is disconnected, not dialed and
     /// not accepted; `delete --peer` deletes what it delivered. With or without a running gateway.
     Ban(bans::RuleArgs),
     /// Lift a ban

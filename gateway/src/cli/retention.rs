@@ -70,6 +70,7 @@ fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
         storage: &config.storage,
         owners: &config.relay.owners,
         admitted: &admitted,
+        used_lists: &plugins::used_lists::of_installed(&plugins_dir, data_dir),
     };
     forecast_retention(data_dir, &settings, now)
         .map_err(|error| format!("cannot read the database {}: {error}", database.display()))

@@ -193,6 +193,9 @@ impl Command for Ban {
             Target::Peer(id) => {
                 format!("{closed}\nto delete what it delivered: nostr-gateway delete --peer {id}")
             }
+            Target::Event(_) if *deleted > Some(1) => {
+                format!("{} stored events deleted, including its reposts", deleted.unwrap_or(0))
+            }
             _ => pluralize(deleted.unwrap_or(0), "stored event", "stored events") + " deleted",
         };
         format!(

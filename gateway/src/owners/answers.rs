@@ -58,8 +58,10 @@ impl OwnerService {
 
     async fn still_awaited(&self, answer: &DeferredEvent) -> Result<Option<Awaited>, StoreError> {
         let Some(stored) = self.setup.store.locate(answer.id).await? else { return Ok(None) };
-        let will_be_shared =
-            matches!(answer.sharing.then, Audience::Public | Audience::Local(LocalReason::Held));
+        let will_be_shared = matches!(
+            answer.sharing.then,
+            Audience::Public | Audience::Private | Audience::Local(LocalReason::Held)
+        );
         // `share` or a member's copy may have placed it.
         if !will_be_shared || !matches!(stored.placement.audience, Audience::Local(_)) {
             return Ok(None);
@@ -68,7 +70,7 @@ impl OwnerService {
             let store = self.setup.store.clone();
             let event = stored.event.clone();
             let related = tasks::blocking(move || store.related(&event, &Origin::Import)).await;
-            if related.map_err(|_| StoreError::Closed)??.lacks_target() {
+            if related.map_err(|_| StoreError::Closed)??.lacks_target(&self.setup.routing.private) {
                 return Ok(Some(Awaited::Target));
             }
         }

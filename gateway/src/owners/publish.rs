@@ -81,6 +81,7 @@ impl OwnerService {
         // Before the pipeline asks the author to authenticate in vain.
         if let Some(why) = refusal_of_protected.filter(|_| event.is_protected())
             && routing.route(&event, now).is_empty()
+            && !origin.viewer().is_some_and(|viewer| viewer.writes_to_room(&event))
             && (!has_private_topics
                 || event.identifier().is_none() && references::of(&event).is_empty())
         {

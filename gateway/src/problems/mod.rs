@@ -5,6 +5,7 @@
 
 pub mod clock;
 mod list;
+mod lists;
 mod settings;
 
 use std::{sync::Arc, time::Duration};
@@ -13,6 +14,7 @@ use futures_util::future::join_all;
 use tokio::{sync::Mutex, time::Instant};
 
 pub use list::Internet;
+pub use lists::MissingLists;
 pub use settings::{SharedDrafts, TunnelWarning};
 
 use crate::{

@@ -25,7 +25,7 @@ const PARTIES: i64 = -3;
 const ISOLATED_FROM_RELAY: i64 = -4;
 const FIRST_LOCAL: i64 = -10;
 /// In the order of their values. Only append.
-const LOCAL_REASONS: [LocalReason; 12] = {
+const LOCAL_REASONS: [LocalReason; 13] = {
     use LocalReason::*;
     [
         Personal,
@@ -40,6 +40,7 @@ const LOCAL_REASONS: [LocalReason; 12] = {
         Waiting,
         Mirrored,
         Filtered,
+        NoEffect,
     ]
 };
 

@@ -17,7 +17,9 @@ use crate::{Store, discarded, read, tag_index::TagIndex, write, write::queue::Wr
 impl EventWriter for Store {
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
         let authors = self.memory.budgets.authors();
-        if self.retention_filter.refuses(event, topics, self.owners(), authors, unix_now) {
+        if self.retention_filter.refuses(event, topics, self.owners(), authors, unix_now)
+            && !self.is_used_list(event)
+        {
             return Ok(Presence::PastRetention);
         }
         if read::presence::is_surely_new(&self.memory, event) {
@@ -45,11 +47,13 @@ impl EventWriter for Store {
     fn is_past_cutoff(&self, event: &Event, topics: &[TopicName], pool: Pool) -> bool {
         self.retention_filter.is_past_cutoff(event, topics, pool)
             && !self.memory.budgets.authors().is_admitted(&event.pubkey)
+            && !self.is_used_list(event)
     }
 
     fn is_past_cutoff_of_streams(&self, event: &Event, topics: &[TopicName]) -> bool {
         self.retention_filter.is_past_cutoff_of(Class::Streamed, event, topics)
             && !self.memory.budgets.authors().is_admitted(&event.pubkey)
+            && !self.is_used_list(event)
             && !self.owners().contains(&event.pubkey)
     }
 

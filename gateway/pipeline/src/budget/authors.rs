@@ -39,8 +39,22 @@ pub struct Follows {
     pub known: Vec<PublicKey>,
 }
 
+/// The stored lists of one kind that a plugin uses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UsedLists {
+    pub plugin: String,
+    pub kind: u16,
+    pub authors: BTreeSet<PublicKey>,
+    pub includes_owners: bool,
+    /// It also uses the lists of all whom these follow.
+    pub includes_followed: bool,
+    /// It is no problem if an author has none.
+    pub are_optional: bool,
+}
+
 #[derive(Debug, Default)]
 pub struct Authors {
+    used_lists: ArcSwap<Vec<UsedLists>>,
     follows: watch::Sender<Arc<Follows>>,
     /// When each last wrote, in Unix seconds.
     users: RwLock<HashMap<PublicKey, u64>>,
@@ -113,6 +127,14 @@ impl Authors {
             self.named.store(Arc::new(keys.to_vec()));
             self.mark_outdated();
         }
+    }
+
+    pub fn used_lists(&self) -> Arc<Vec<UsedLists>> {
+        self.used_lists.load_full()
+    }
+
+    pub fn set_used_lists(&self, lists: Vec<UsedLists>) {
+        self.used_lists.store(Arc::new(lists));
     }
 
     /// Records that events of these authors have expired, or were evicted or deleted by the operator.

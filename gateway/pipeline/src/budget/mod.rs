@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 pub use account::{Account, Class, Pool};
-pub use authors::{Authors, Follows};
+pub use authors::{Authors, Follows, UsedLists};
 pub use config::{BudgetConfig, BudgetLimits, TopicBudgetConfig};
 pub use cost::{DISCARDED_ID_COST, cost};
 pub use meter::Meter;

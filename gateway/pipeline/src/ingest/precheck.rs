@@ -5,7 +5,7 @@ use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds, l
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{Candidate, Ingest};
-use crate::{Origin, Target, WayOut, answer::Answer, refusals::Cause};
+use crate::{Origin, Target, WayOut, answer::Answer, placement, refusals::Cause};
 
 /// Age limit of a request to vanish that names a URL that is not configured.
 const MAX_VANISH_AGE_S: u64 = 600;
@@ -15,6 +15,8 @@ pub(super) struct Prechecked {
     pub topics: Vec<TopicName>,
     /// A request to vanish (NIP-62) that applies to this relay.
     pub vanish: bool,
+    /// The target is now the topic of the event's room.
+    pub is_redirected: bool,
 }
 
 impl Ingest {
@@ -22,7 +24,11 @@ impl Ingest {
     ///
     /// # Errors
     /// With the answer if the event is refused.
-    pub(super) fn precheck(&self, candidate: &Candidate, now: u64) -> Result<Prechecked, Answer> {
+    pub(super) fn precheck(
+        &self,
+        candidate: &mut Candidate,
+        now: u64,
+    ) -> Result<Prechecked, Answer> {
         let Candidate { event, origin, target } = candidate;
         // An expired version from a peer or relay still replaces the older ones. The refusal of a client's or an
         // import's event must have no effect.
@@ -37,6 +43,7 @@ impl Ingest {
             let cause = if event.is_expired(now) { Cause::Retention } else { Cause::Limit };
             return Err(Answer::refuse_unverified(cause, reason));
         }
+
         // The ban of a single event shows that this gateway has seen it. Only the worker knows whether this
         // client may learn that, so it refuses such an event.
         let is_client = matches!(origin, Origin::Client { .. });
@@ -45,6 +52,7 @@ impl Ingest {
         {
             return Err(Answer::refuse_unverified(Cause::Ban, reason));
         }
+
         // The sender was checked when the event was stored or held.
         let is_checked = target.is_decided() || matches!(target, Target::Shared(_));
         if is_client
@@ -56,6 +64,7 @@ impl Ingest {
         if !is_checked && let Some(reason) = self.protection(event, origin) {
             return Err(Answer::refuse_unverified(Cause::Access, reason));
         }
+
         let mut vanish = event.kind == kinds::VANISH;
         if vanish && let Some(reason) = self.vanish_refusal(event, origin) {
             if *origin != Origin::Import {
@@ -66,6 +75,7 @@ impl Ingest {
             vanish =
                 event.tag_values("relay").any(|url| self.own_urls.contains_from_elsewhere(url));
         }
+
         // A reconciliation may outlive its topic.
         if let Some(own) = origin.topic()
             && !self.routing.joined.contains(own.as_str())
@@ -74,6 +84,14 @@ impl Ingest {
             let reason = Reason::error("this gateway has left the topic");
             return Err(Answer::refuse_unverified(Cause::Routing, reason));
         }
+
+        let room = placement::redirect(event, origin, target, &self.routing)
+            .map_err(|reason| Answer::refuse_unverified(Cause::Access, reason))?;
+        let is_redirected = room.is_some();
+        if let Some(room) = room {
+            *target = Target::Topics(vec![room]);
+        }
+
         let topics = target.topics(event, &self.routing, now);
         // A request to delete direct messages is applied, but does not enter the topics.
         let is_for_public =
@@ -85,7 +103,7 @@ impl Ingest {
         {
             return Err(Answer::refuse_unverified(Cause::Routing, Reason::restricted(why)));
         }
-        Ok(Prechecked { topics, vanish })
+        Ok(Prechecked { topics, vanish, is_redirected })
     }
 
     /// Whether another gateway of this relay has accepted the event from its client.

@@ -2,7 +2,7 @@
 
 use nostr_gateway_protocol::{TopicName, kinds};
 
-use super::{Awaited, Placing, common_topics, makes_answers_private};
+use super::{Awaited, Placing, common_topics, is_secret, makes_answers_private};
 use crate::{Audience, LocalReason, Placement, Remark, Target, Viewer, WayOut};
 
 impl Placing<'_> {
@@ -11,7 +11,7 @@ impl Placing<'_> {
         let Self { event, way, related, routing, .. } = self;
         let may_enter = match &way.target {
             Target::Routed(rule) => rule.local != Some(LocalReason::Fetched),
-            Target::Topics(_) if self.names_private_topics() || self.is_deliberate() => {
+            Target::Topics(_) if self.names_closed_topics() || self.is_deliberate() => {
                 return None;
             }
             Target::Topics(topics) => !topics.is_empty(),
@@ -53,6 +53,10 @@ impl Placing<'_> {
             .find(|version| version.audience.is_private());
         let targets = related.answered.iter().chain(version);
         let targets = targets.filter(|target| makes_answers_private(target));
+
+        // The events of replicas are no secret from clients, so they count only if there is no other target.
+        let has_secret = targets.clone().any(|target| is_secret(target, &routing.private));
+        let targets = targets.filter(|target| !has_secret || is_secret(target, &routing.private));
         let mut topics = common_topics(targets.clone())?;
         let may_use = |topic: &TopicName| {
             let client = self.client().filter(|_| !way.target.is_decided());
@@ -78,6 +82,22 @@ impl Placing<'_> {
                     (None, None)
                 }
             }
+        })
+    }
+
+    fn names_closed_topics(&self) -> bool {
+        let private = &self.routing.private;
+        self.names_private_topics()
+            && !self.way.topics.iter().any(|topic| private.is_for_replicas(topic))
+    }
+
+    /// Whether the event names a private one that its client may read. Other clients must not learn of that event.
+    pub(super) fn names_secret_of_client(&self) -> bool {
+        let Some(viewer) = self.client() else { return false };
+        let mut secrets =
+            self.related.answered.iter().filter(|target| is_secret(target, &self.routing.private));
+        secrets.any(|target| {
+            viewer.is_trusted() || target.topics.iter().any(|topic| viewer.may_read_topic(topic))
         })
     }
 

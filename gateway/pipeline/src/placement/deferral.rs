@@ -71,20 +71,22 @@ impl Placing<'_> {
 
     /// Whether the rule for `/` keeps the event from clients, because it may still turn out to be private.
     fn waits_by_rule(&self, rule: SharingRule, wanted: &Placement) -> bool {
-        let may_become_private = match wanted.audience {
+        let private = &self.routing.private;
+        let wanted = private.audience_for_clients(wanted);
+        let may_become_private = match wanted {
             Audience::Public => true,
             Audience::Local(reason) => !reason.is_inherent(),
             Audience::Parties | Audience::Private | Audience::Isolated => false,
         };
-        let present = self.related.present.as_ref().map(|present| present.audience);
+        let present =
+            self.related.present.as_ref().map(|present| private.audience_for_clients(present));
         (rule.waits || rule.awaits_history || present == Some(WAITING))
             && may_become_private
             && self.event.class() != kinds::Class::Ephemeral
             && !self.is_resolved()
             && self.event.kind != kinds::VANISH
-            && present.is_none_or(|present| {
-                present != Audience::Public && wanted.audience == Audience::Public
-            })
+            && present
+                .is_none_or(|present| present != Audience::Public && wanted == Audience::Public)
     }
 
     /// Whether the event would become public, although it may answer a private one that this gateway lacks.
@@ -104,9 +106,15 @@ impl Placing<'_> {
         };
         follows_answered
             && (related.answers_waiting || self.has_private_hint())
-            && matches!(wanted.audience, Audience::Public | Audience::Local(LocalReason::Held))
-            && !routing.private.is_empty()
+            && self.reaches_everyone(wanted)
+            && routing.private.has_closed_topic()
             && self.may_follow_answered()
+    }
+
+    /// Whether all clients get an event with this placement, now or in some seconds.
+    pub(super) fn reaches_everyone(&self, placement: &Placement) -> bool {
+        let audience = self.routing.private.audience_for_clients(placement);
+        matches!(audience, Audience::Public | Audience::Local(LocalReason::Held))
     }
 
     /// Whether a relay hint names a topic that is not public here.

@@ -13,6 +13,15 @@ impl Placing<'_> {
         {
             return undelivered().or(Some(Remark::TooManyFiles));
         }
+        if self.reaches_everyone(placement) && self.names_secret_of_client() {
+            return Some(Remark::NamesPrivate);
+        }
+        if way.is_redirected && !self.is_request() {
+            return undelivered().or_else(|| placement.topics.first().cloned().map(Remark::Room));
+        }
+        if placement.audience == Audience::Local(LocalReason::NoEffect) {
+            return undelivered();
+        }
         if let Some((topic, remark)) = self.as_answer() {
             return topic.and_then(|_| undelivered()).or(remark);
         }

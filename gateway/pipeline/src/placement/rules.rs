@@ -3,13 +3,14 @@
 use nostr_gateway_protocol::kinds;
 
 use super::{Placing, extend, topics::Topics};
-use crate::{Audience, LocalReason, Placement, Target};
+use crate::{Audience, LocalReason, Placement, Target, Viewer};
 
 /// Returns `None` if the rule does not apply.
 type Rule = fn(&Placing<'_>, &Topics) -> Option<Placement>;
 
 /// "Placement" in `docs/spec/sharing.md` has the same names, in the same order.
-pub(super) const RULES: [(&str, Rule); 12] = [
+pub(super) const RULES: [(&str, Rule); 13] = [
+    ("outsider's request without effect", request_without_effect),
     ("answer to a private event", answer_to_private_event),
     ("marked as private", marked_as_private),
     ("placed before", placed_before),
@@ -38,6 +39,22 @@ pub(super) fn apply(placing: &Placing<'_>) -> Placement {
 
     tracing::trace!(rule, audience = placement.audience.name(), "placed an event");
     placement
+}
+
+/// A client without access may remove what is here, but not use the gateway to reach others.
+fn request_without_effect(placing: &Placing<'_>, _: &Topics) -> Option<Placement> {
+    let applies = placing.is_request()
+        && placing.client().is_some_and(Viewer::is_outsider)
+        && placing.related.obsoleted.is_empty();
+
+    // A request to delete what was private still reveals its id.
+    let is_private =
+        || placing.event.kind == kinds::DELETION && placing.limit_of_request().is_some();
+    applies.then(|| {
+        let audience =
+            if is_private() { Audience::Parties } else { Audience::Local(LocalReason::NoEffect) };
+        Placement::new(audience, Vec::new())
+    })
 }
 
 /// An answer reveals the event that it answers.
@@ -121,8 +138,11 @@ fn local(placing: &Placing<'_>, topics: &Topics) -> Option<Placement> {
 
 /// Makes the event private, if all of its topics are.
 fn private_in(placing: &Placing<'_>, topics: &Topics) -> Option<Placement> {
-    // Only the sharing of events that are not private is deferred, so a released one is not private.
-    if placing.way.target.is_decided() {
+    // Only what all clients will read is deferred, so a released event is public unless it is for replicas.
+    let private = &placing.routing.private;
+    if placing.way.target.is_decided()
+        && !topics.all.iter().any(|topic| private.is_for_replicas(topic))
+    {
         return None;
     }
 
@@ -133,5 +153,21 @@ fn private_in(placing: &Placing<'_>, topics: &Topics) -> Option<Placement> {
         return None;
     }
 
-    placing.routing.private.are_all_private(&topics.all).then(|| topics.with(Audience::Private))
+    private.are_all_private(&topics.all).then(|| topics.with(Audience::Private))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::topics::SOURCES, RULES};
+
+    #[test]
+    fn the_specification_has_the_same_rules_in_the_same_order() {
+        let specification = include_str!("../../../../docs/spec/sharing.md");
+        let rows =
+            specification.lines().filter_map(|line| line.strip_prefix("| *")?.split_once('*'));
+        let specified = Vec::from_iter(rows.map(|(name, _)| name));
+
+        let (sources, rules) = (SOURCES.map(|(name, _)| name), RULES.map(|(name, _)| name));
+        assert_eq!(specified, [&sources[..], &rules, &["public"]].concat());
+    }
 }

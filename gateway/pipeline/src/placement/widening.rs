@@ -26,13 +26,14 @@ impl Placing<'_> {
         present: &Placement,
         conceal_presence: bool,
     ) -> Result<Placed, Reason> {
-        let widened = self.widen(present, &new.placement);
+        // A cache writes back all that it reads, also what has come from outside with the id of a room.
+        let widened = self.widen(present, &new.placement).filter(|_| !self.way.is_redirected);
         let asks_for_more = new.deferred.is_some()
             || new.placement.audience == Audience::Public
             || new.placement.topics.iter().any(|topic| !present.topics.contains(topic));
         let is_denied = widened.is_none() && asks_for_more;
-        if is_denied && !conceal_presence && self.names_private_topics() && self.client().is_some()
-        {
+        let has_named_topic = self.names_private_topics() && !self.way.is_redirected;
+        if is_denied && !conceal_presence && has_named_topic && self.client().is_some() {
             return Err(self.not_its_author());
         }
 
@@ -46,7 +47,7 @@ impl Placing<'_> {
         } else if is_denied {
             Some(Remark::Unchanged)
         } else {
-            new.remark.filter(|_| is_as_new)
+            new.remark.filter(|remark| is_as_new || *remark == Remark::NamesPrivate)
         };
         Ok(Placed { placement, wanted: new.wanted, deferred, remark })
     }

@@ -124,6 +124,8 @@ codes! {
     PluginFailing = "plugin_failing", Serious;
     /// A plugin lacks the settings or grants that it needs to do anything.
     PluginIneffective = "plugin_ineffective", Warning;
+    /// A list that the settings of a plugin name is not stored.
+    PluginListMissing = "plugin_list_missing", Warning;
     /// A host that the operator has named has a private address, which a plugin may not contact.
     PrivateAddress = "private_address", Serious;
     /// A plugin reports a flaw in its settings or downloads.

@@ -116,6 +116,7 @@ fn exempt_private_from_budgets(deciding: &mut PendingDecision, shared: &Shared) 
         || matches!(&way.target, Target::Topics(topics) if shared.routing.private.are_all_private(topics));
     if related.present.is_some()
         && is_in_private_topic
+        && !way.is_redirected
         && let Err(error) = shared.writer.keep(&event.id)
     {
         tracing::warn!(%error, "cannot take an event of a private topic out of the budgets");

@@ -181,6 +181,7 @@ fn hold_for_review(
             Audience::Public | Audience::Local(LocalReason::Held) => {
                 (Audience::Public, deferred.topics)
             }
+            Audience::Private => (Audience::Private, deferred.topics),
             local => (local, Vec::new()),
         };
     }

@@ -4,7 +4,10 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, OptionFuture},
 };
-use nostr_gateway_pipeline::{Role, Scope, WayOut, rights::Action};
+use nostr_gateway_pipeline::{
+    Role, Scope, WayOut,
+    rights::{Action, Ban},
+};
 use nostr_gateway_protocol::{
     Event, EventId, Filter, OwnUrls, Prefix, PublicKey, Reason, VerifiedEvent, client_message, hex,
     kinds,
@@ -130,8 +133,16 @@ impl Session {
 
     /// Why this connection may not publish the event, or `None`.
     pub(super) fn refusal_to_write(&self, event: &Event) -> Option<Reason> {
-        let refusal = self.viewer.load().refusal(Action::Write);
-        refusal.filter(|_| event.kind != kinds::VANISH).or_else(|| self.refusal_of_topic())
+        let viewer = self.viewer.load();
+        let refusal = viewer.refusal(Action::Write).or_else(|| self.refusal_of_topic());
+        if refusal.is_some() && !viewer.writes_to_room(event) {
+            return refusal;
+        }
+
+        // The pipeline takes this one kind from a banned author, who is an outsider then.
+        let is_banned = event.kind == kinds::VANISH
+            && self.relay.rights.snapshot().is_banned(Ban::Key(event.pubkey));
+        is_banned.then(|| Reason::blocked("the author is banned"))
     }
 
     /// Why this connection may not run this query, or `None`. Queries for nothing but direct messages and

@@ -7,7 +7,9 @@ use crate::{
     app::GatewayCore,
     gossip::{self, Gossip, config::IrohRelays},
     pipeline::problems::ProblemSource,
-    problems::{Internet, Problems, SharedDrafts, TunnelWarning, clock::ClockMonitor},
+    problems::{
+        Internet, MissingLists, Problems, SharedDrafts, TunnelWarning, clock::ClockMonitor,
+    },
 };
 
 impl Startup<'_> {
@@ -17,7 +19,7 @@ impl Startup<'_> {
         gossip: &Arc<Gossip>,
         sources: [Arc<dyn ProblemSource>; 5],
     ) -> Arc<Problems> {
-        let GatewayCore { store, plugins, relays, rights, .. } = self.local.clone();
+        let GatewayCore { store, plugins, relays, rights, private, .. } = self.local.clone();
         let clock = Arc::new(ClockMonitor::default());
         let mut servers = gossip::doctor::servers(&self.config.endpoint);
         // The comparison connects directly, which a server behind a proxy must not see.
@@ -33,8 +35,9 @@ impl Startup<'_> {
             access: self.config.access.clone(),
             budgets: self.local.ingest.budgets().clone(),
         });
+        let lists = Arc::new(MissingLists { store: store.clone(), private });
         let mut all: Vec<Arc<dyn ProblemSource>> =
-            vec![store, gossip.clone(), plugins, clock, tunnel, rights, drafts];
+            vec![store, gossip.clone(), plugins, clock, tunnel, rights, drafts, lists];
         all.extend(sources);
         let gossip = gossip.clone();
         let has_iroh_relays = self.config.endpoint.iroh_relays != IrohRelays::Disabled;

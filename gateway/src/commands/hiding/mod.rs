@@ -51,12 +51,33 @@ pub struct Hide {
 pub struct Changed {
     id: EventId,
     already: bool,
+    /// The event is not here. The decision covers it when it arrives, and its reposts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    not_stored: bool,
 }
 
-async fn stored(gateway: &Context, id: &str) -> Result<(Event, Placement), CommandError> {
-    let id = event_id(id)?;
-    let found = gateway.store.placed_event(id).await?;
-    found.ok_or_else(|| CommandError::unknown(format!("{id} is not stored")))
+impl Hide {
+    /// Checks that a stored event can be hidden.
+    fn check(
+        &self,
+        gateway: &Context,
+        event: &Event,
+        placement: &Placement,
+    ) -> Result<(), CommandError> {
+        let id = event.id;
+        if gateway.store.owners().contains(&event.pubkey) {
+            return Err(CommandError::refused(format!(
+                "{id} is by an owner; such events are never hidden"
+            )));
+        }
+        if let Some(topic) = self.topic.as_ref().filter(|topic| !placement.topics.contains(topic)) {
+            return Err(CommandError::unknown(format!(
+                "{id} is not in the topic {:?}",
+                topic.as_str()
+            )));
+        }
+        Ok(())
+    }
 }
 
 impl Command for Hide {
@@ -71,23 +92,19 @@ impl Command for Hide {
                 "the reason is longer than {MAX_REASON_BYTES} bytes"
             )));
         }
-        let (event, placement) = stored(gateway, &self.id).await?;
-        let id = event.id;
-        if gateway.store.owners().contains(&event.pubkey) {
-            return Err(CommandError::refused(format!(
-                "{id} is by an owner; such events are never hidden"
-            )));
+
+        let id = event_id(&self.id)?;
+        let stored = gateway.store.placed_event(id).await?;
+        match (&stored, &self.topic) {
+            (Some((event, placement)), _) => self.check(gateway, event, placement)?,
+            (None, Some(topic)) => gateway.require_joined(topic)?,
+            (None, None) => {}
         }
-        if let Some(topic) = self.topic.as_ref().filter(|topic| !placement.topics.contains(topic)) {
-            return Err(CommandError::unknown(format!(
-                "{id} is not in the topic {:?}",
-                topic.as_str()
-            )));
-        }
+
         let hide = hiding::Hide { topic: self.topic.clone(), plugin: None, reason, by: None };
         let store = gateway.store.clone();
         let is_new = tasks::blocking(move || store.hide_event(id, hide)).await??;
-        Ok(Changed { id, already: !is_new })
+        Ok(Changed { id, already: !is_new, not_stored: stored.is_none() })
     }
 
     fn audit(&self, reply: Option<&Changed>) -> Audited {
@@ -99,8 +116,13 @@ impl Command for Hide {
         Some(Role::Operator)
     }
 
-    fn text(&self, Changed { id, already }: &Changed) -> String {
+    fn text(&self, Changed { id, already, .. }: &Changed) -> String {
         if *already { format!("{id} was already hidden\n") } else { format!("hid {id}\n") }
+    }
+
+    fn advice(&self, reply: &Changed) -> Option<String> {
+        let text = "it is not stored; this covers its reposts, and the event itself if it arrives";
+        reply.not_stored.then(|| text.to_owned())
     }
 }
 
@@ -120,10 +142,11 @@ impl Command for Unhide {
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
         let (id, store) = (event_id(&self.id)?, gateway.store.clone());
         let was_hidden = tasks::blocking(move || store.unhide_event(id)).await??;
-        if !was_hidden {
-            stored(gateway, &self.id).await?;
+        let not_stored = gateway.store.placed_event(id).await?.is_none();
+        if !was_hidden && not_stored {
+            return Err(CommandError::unknown(format!("{id} is not stored")));
         }
-        Ok(Changed { id, already: !was_hidden })
+        Ok(Changed { id, already: !was_hidden, not_stored })
     }
 
     fn audit(&self, reply: Option<&Changed>) -> Audited {
@@ -134,7 +157,7 @@ impl Command for Unhide {
         Some(Role::Operator)
     }
 
-    fn text(&self, Changed { id, already }: &Changed) -> String {
+    fn text(&self, Changed { id, already, .. }: &Changed) -> String {
         format!("{id} {}\n", if *already { "was not hidden" } else { "is shown again" })
     }
 }

@@ -41,6 +41,9 @@ pub struct Joined {
     /// Those that were chosen by `accept_moderators`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     chosen_moderators: Vec<PublicKey>,
+    /// A private topic was created while `access.isolate_private_topics` is off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_served_at_root: bool,
 }
 
 impl Joined {
@@ -51,11 +54,12 @@ impl Joined {
             already: joining == Joining::Already,
             suggested_moderators: Vec::new(),
             chosen_moderators: Vec::new(),
+            is_served_at_root: false,
         })
     }
 
     fn text(&self, is_invite: bool) -> String {
-        let Self { name, already, url, suggested_moderators, chosen_moderators } = self;
+        let Self { name, already, url, suggested_moderators, chosen_moderators, .. } = self;
         let mut text = if *already {
             let unused = "the invite was not used; after an exclusion, run `topic leave` first\n";
             let remark = if is_invite { unused } else { "" };
@@ -86,7 +90,18 @@ impl Command for TopicCreate {
         } else {
             membership.join(name, JoinSource::Command).await?
         };
-        Joined::new(gateway, self.name.clone(), joining)
+
+        let is_served_at_root = self.private
+            && !gateway.rights().access().isolate_private_topics
+            && !gateway.private.is_for_replicas(&self.name);
+        Ok(Joined { is_served_at_root, ..Joined::new(gateway, self.name.clone(), joining)? })
+    }
+
+    fn advice(&self, reply: &Joined) -> Option<String> {
+        let text = "Programs on this machine also get its events at the gateway's plain URL, and one that copies \
+                    that URL may publish them.\nWe recommend serving private topics only at their own URLs. Run \
+                    this, and restart:\n  nostr-gateway config set access.isolate_private_topics true";
+        reply.is_served_at_root.then(|| text.to_owned())
     }
 
     fn audit(&self, reply: Option<&Joined>) -> Audited {

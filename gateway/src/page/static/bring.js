@@ -87,6 +87,7 @@ export function addOwnerForm({ refresh }) {
 	}
 	return stack(
 		form([keyField("Your public key")], "Add owner", ({ key }, element) => add(key).then(() => element.reset())),
+		muted("An owner uses all private topics while the port for phones is open."),
 		button("Ask my browser extension for it", async () => add(await signer().getPublicKey())),
 	);
 }

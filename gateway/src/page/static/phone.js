@@ -37,6 +37,7 @@ function portForPhones({ on, urls: [url, ...others], problem, owners }, run) {
 	if (!on)
 		return [
 			p("Let your phone connect over this network. Only owners and guests are served, and this key becomes an owner."),
+			p("The apps of all owners can then read and write every private topic."),
 			turnOn("Turn on"),
 			unencrypted(),
 		];

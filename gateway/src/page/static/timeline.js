@@ -52,6 +52,7 @@ function turnOnForm({ index_relays: indexRelays, outbox: hasOutbox, default_topi
 			button("Use my extension's key", async () => (element.key.value = await signer().getPublicKey()), {
 				style: "link",
 			}),
+			muted("This key becomes an owner, who uses all private topics while the port for phones is open."),
 			field("A relay that you use (optional)", "relay", { placeholder: "wss://relay.example.org" }),
 			muted(
 				`Without one, the gateway asks ${indexRelays.join(", ")}. These, and all relays that the people you follow list, learn your key and IP address.`,

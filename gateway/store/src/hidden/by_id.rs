@@ -4,7 +4,9 @@
 //! instead, so such an event is hidden again when it returns, and so are its reposts. In `hidden`, an empty `plugin`
 //! stands for the operator.
 
-use nostr_gateway_protocol::{Event, EventId};
+use nostr_gateway_pipeline::hiding::Hide;
+use nostr_gateway_protocol::{Event, EventId, PublicKey, embedded::originals};
+use nostr_gateway_sys::clock::unix_now;
 use rusqlite::Connection;
 
 use crate::memory::MemoryIndex;
@@ -13,24 +15,34 @@ use crate::memory::MemoryIndex;
 const MAX_PER_AUTHOR: u32 = 1_000;
 const MAX_TOTAL: u32 = 100_000;
 
-pub(super) const REPOST_KINDS: [u16; 3] = [6, 16, 4_550];
 pub(super) const REPOST: &str = "repost of a hidden event";
 
-/// Saves the operator's decisions about a stored event.
-pub(super) fn save(connection: &Connection, row: i64, event: &Event) -> rusqlite::Result<()> {
+/// Saves a decision of the operator. Returns whether it is new.
+pub(super) fn save(
+    connection: &Connection,
+    id: EventId,
+    author: Option<PublicKey>,
+    hide: &Hide,
+) -> rusqlite::Result<bool> {
+    // The author of an event that is not stored is unknown, so it counts as an author of its own.
+    let author = author.map_or(id.0, |key| key.0);
+    let (place, _) = super::key(hide);
+    let replaced =
+        connection.execute("DELETE FROM hidden_ids WHERE id = ?1 AND place = ?2", (id.0, place))?;
     connection.execute(
-        "REPLACE INTO hidden_ids (id, pubkey, place, reason, hidden_at) \
-         SELECT ?2, ?3, place, reason, hidden_at FROM hidden WHERE event = ?1 AND plugin = ''",
-        (row, event.id.0, event.pubkey.0),
+        "INSERT INTO hidden_ids (id, pubkey, place, reason, hidden_at) VALUES (?1, ?2, ?3, ?4, ?5)",
+        (id.0, author, place, &hide.reason, unix_now().cast_signed()),
     )?;
+
     connection.execute(
         "DELETE FROM hidden_ids WHERE number IN \
          (SELECT number FROM hidden_ids WHERE pubkey = ?1 ORDER BY number DESC LIMIT -1 OFFSET ?2)",
-        (event.pubkey.0, MAX_PER_AUTHOR),
+        (author, MAX_PER_AUTHOR),
     )?;
     let sql = "DELETE FROM hidden_ids WHERE number IN \
                (SELECT number FROM hidden_ids ORDER BY number DESC LIMIT -1 OFFSET ?1)";
-    connection.execute(sql, [MAX_TOTAL]).map(drop)
+    connection.execute(sql, [MAX_TOTAL])?;
+    Ok(replaced == 0)
 }
 
 /// Applies the saved decisions to an event that was just stored. Returns whether there are any.
@@ -44,7 +56,7 @@ pub(super) fn restore(
         return Ok(false);
     }
     let mut added = apply(connection, event.id, row, None)?;
-    if let Some(original) = reposted(event) {
+    for original in originals(event) {
         added += apply(connection, original, row, Some(REPOST))?;
     }
     Ok(added > 0)
@@ -74,12 +86,4 @@ fn apply(
     let sql = "INSERT OR IGNORE INTO hidden SELECT ?1, place, '', coalesce(?3, reason), NULL, hidden_at \
         FROM hidden_ids WHERE id = ?2";
     connection.execute(sql, (row, id.0, reason))
-}
-
-/// The original of a repost. It is the last `e` tag, because some clients copy the original's tags before it.
-fn reposted(event: &Event) -> Option<EventId> {
-    if !REPOST_KINDS.contains(&event.kind) {
-        return None;
-    }
-    EventId::parse(event.tag_values("e").last()?)
 }

@@ -6,7 +6,7 @@
 mod by_id;
 pub(crate) mod operator;
 mod plugins;
-mod reposts;
+pub(crate) mod reposts;
 
 use std::collections::BTreeSet;
 
@@ -148,6 +148,10 @@ fn key(hide: &Hide) -> (&str, &str) {
 
 /// Saves a decision, unless the event is gone or exempt from plugins.
 fn add(connection: &Connection, row: i64, hide: &Hide) -> rusqlite::Result<()> {
+    if reposts::is_overruled(connection, row, hide)? {
+        return Ok(());
+    }
+
     let (place, plugin) = key(hide);
     let (by, now) = (hide.by.map(|key| key.0), unix_now().cast_signed());
     connection
@@ -174,6 +178,17 @@ fn end(
         count += 1;
     }
     Ok(count)
+}
+
+/// Deletes one decision about an event that stays.
+fn end_one(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    row: i64,
+    hide: &Hide,
+) -> rusqlite::Result<u64> {
+    let (place, plugin) = key(hide);
+    end(connection, changed, "event = ?1 AND place = ?2 AND plugin = ?3", (row, place, plugin))
 }
 
 /// The decisions about an event, with their Unix times.

@@ -48,7 +48,7 @@ impl Store {
         .await
     }
 
-    /// Hides an event for the operator. Returns whether that is new. Blocks.
+    /// Hides an event and its reposts for the operator. Returns whether that is new. It need not be stored. Blocks.
     ///
     /// # Errors
     /// When the database cannot be written.
@@ -56,12 +56,15 @@ impl Store {
         *self.memory.has_hidden_ids.lock() = Some(true);
         let memory = self.memory.clone();
         let added = self.write_hidden(move |connection, changed| {
-            let Some(row) = event_rows::row_of(connection, &id)? else { return Ok(0) };
-            let before = super::decisions(connection, row)?;
-            super::add(connection, row, &hide)?;
-            super::by_id::save(connection, row, &event_rows::read_event(connection, row)?)?;
+            let mut author = None;
+            if let Some(row) = event_rows::row_of(connection, &id)? {
+                super::add(connection, row, &hide)?;
+                author = Some(event_rows::read_event(connection, row)?.pubkey);
+            }
+
+            let is_new = super::by_id::save(connection, id, author, &hide)?;
             super::reposts::update_reposts(connection, changed, &memory, id)?;
-            Ok(before.iter().all(|(old, _)| super::key(old) != super::key(&hide)).into())
+            Ok(is_new.into())
         });
         Ok(added? > 0)
     }
@@ -74,15 +77,19 @@ impl Store {
     pub fn unhide_event(&self, id: EventId) -> Result<bool, StoreError> {
         let memory = self.memory.clone();
         let removed = self.write_hidden(move |connection, changed| {
-            let saved = connection.execute("DELETE FROM hidden_ids WHERE id = ?1", [id.0])? as u64;
+            let mut ended =
+                connection.execute("DELETE FROM hidden_ids WHERE id = ?1", [id.0])? as u64;
+            if let Some(row) = event_rows::row_of(connection, &id)? {
+                connection.execute(
+                    "INSERT OR IGNORE INTO unhidden \
+                     SELECT event FROM hidden WHERE event = ?1 AND plugin <> ''",
+                    [row],
+                )?;
+                ended += super::end(connection, changed, "event = ?1", [row])?;
+            }
+
             super::reposts::update_reposts(connection, changed, &memory, id)?;
-            let Some(row) = event_rows::row_of(connection, &id)? else { return Ok(saved) };
-            connection.execute(
-                "INSERT OR IGNORE INTO unhidden \
-                 SELECT event FROM hidden WHERE event = ?1 AND plugin <> ''",
-                [row],
-            )?;
-            super::end(connection, changed, "event = ?1", [row])
+            Ok(ended)
         });
         Ok(removed? > 0)
     }

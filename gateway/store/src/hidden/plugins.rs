@@ -75,9 +75,7 @@ impl HidingStore for Store {
         let result = self.write_hidden(move |connection, changed| {
             for HidingChange { row, old, new } in &changes {
                 for hide in old.iter().filter(|hide| !new.contains(hide)) {
-                    let (place, plugin) = super::key(hide);
-                    let condition = "event = ?1 AND place = ?2 AND plugin = ?3";
-                    super::end(connection, changed, condition, (row.cast_signed(), place, plugin))?;
+                    super::end_one(connection, changed, row.cast_signed(), hide)?;
                 }
                 for hide in new {
                     super::add(connection, row.cast_signed(), hide)?;

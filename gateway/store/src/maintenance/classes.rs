@@ -48,7 +48,7 @@ impl Standings {
 
 /// The keys in an author's newest follow list that is not private and in newer private ones, each with whether
 /// it is only in private ones.
-fn followed(
+pub(super) fn followed(
     connection: &Connection,
     author: &PublicKey,
 ) -> rusqlite::Result<BTreeMap<PublicKey, bool>> {

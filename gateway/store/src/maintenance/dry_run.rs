@@ -10,7 +10,10 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_pipeline::{StoreError, budget::Class};
+use nostr_gateway_pipeline::{
+    StoreError,
+    budget::{Class, UsedLists},
+};
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::Connection;
 use serde::Serialize;
@@ -44,6 +47,7 @@ pub struct RetentionSettings<'a> {
     pub owners: &'a [PublicKey],
     /// `access.pubkeys` and the moderators. The allowed keys are in the database.
     pub admitted: &'a [PublicKey],
+    pub used_lists: &'a [UsedLists],
 }
 
 /// Number, size and age of some events.
@@ -134,6 +138,7 @@ struct DryRun<'a> {
     no_tail: TagTail,
     owners: Arc<BTreeSet<PublicKey>>,
     admitted: BTreeSet<PublicKey>,
+    used_lists: Arc<Vec<UsedLists>>,
     now: u64,
     /// The ids of the topics that have rules.
     topics: BTreeSet<i64>,
@@ -178,6 +183,7 @@ impl<'a> DryRun<'a> {
             no_tail: TagTail::default(),
             owners: owners.into(),
             admitted,
+            used_lists: settings.used_lists.to_vec().into(),
             now,
             topics,
             marked: RefCell::default(),
@@ -252,6 +258,10 @@ impl Evictor for DryRun<'_> {
 
     fn is_admitted(&self, author: &PublicKey) -> bool {
         self.admitted.contains(author)
+    }
+
+    fn used_lists(&self) -> Arc<Vec<UsedLists>> {
+        self.used_lists.clone()
     }
 
     fn admitted(&self) -> BTreeSet<PublicKey> {

@@ -12,6 +12,7 @@ use nostr_gateway_protocol::{PublicKey, TopicName};
 use super::{
     Maintenance,
     selection::{CUTOFF_MARGIN_S, Evictor},
+    used_lists,
 };
 use crate::{
     accounts::{self, AccountUse},
@@ -159,11 +160,12 @@ impl Maintenance {
              ORDER BY coalesce(identifier = '' AND kind IN (0, 3, 10002), 0), created_at",
         )?;
         let ids: HashSet<i64> = accounts.iter().map(|used| used.id).collect();
+        let lists = used_lists::rows(self, |_| true)?;
         let mut rows = Vec::new();
         for (author, mut bytes) in cuts {
             for found in oldest.query_map([author], |row| <(i64, i64, u32)>::try_from(row))? {
                 let (row, account, cost) = found?;
-                if bytes > 0 && ids.contains(&account) {
+                if bytes > 0 && ids.contains(&account) && !lists.contains(&row) {
                     bytes = bytes.saturating_sub(cost.into());
                     rows.push(row);
                 }
@@ -198,6 +200,7 @@ pub(super) fn evict_by_arrival(
     cause: &'static str,
 ) -> Result<u64, StoreError> {
     let (step, mut removed) = (over.div_ceil(8), 0);
+    let lists = used_lists::rows(maintenance, |_| true)?;
     // The last spared row of each account, and the bytes up to it.
     let mut spared: HashMap<i64, (i64, u64)> = HashMap::new();
     while over > 0 && !maintenance.is_stopped() {
@@ -217,6 +220,9 @@ pub(super) fn evict_by_arrival(
             select.query_map([used.id, *after], |row| <(i64, u32, i64, bool)>::try_from(row))?
         {
             let (row, cost, created_at, is_in_use) = found?;
+            if lists.contains(&row) {
+                continue;
+            }
             if is_in_use
                 && *spared + u64::from(cost) <= used.bytes.saturating_sub(over) / PROFILE_SHARE
             {

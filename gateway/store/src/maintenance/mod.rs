@@ -20,6 +20,7 @@ mod spared;
 mod stored_class;
 #[cfg(test)]
 mod tests;
+mod used_lists;
 mod vacuum;
 
 use std::{
@@ -35,6 +36,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, never, select_biased};
 use nostr_gateway_pipeline::{
     StoreError,
     budget::Pool,
+    budget::UsedLists,
     metrics::{CauseLabels, Metrics},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
@@ -350,6 +352,10 @@ impl Evictor for Maintenance {
 
     fn is_admitted(&self, author: &PublicKey) -> bool {
         self.memory.budgets.authors().is_admitted(author)
+    }
+
+    fn used_lists(&self) -> Arc<Vec<UsedLists>> {
+        self.memory.budgets.authors().used_lists()
     }
 
     fn admitted(&self) -> BTreeSet<PublicKey> {

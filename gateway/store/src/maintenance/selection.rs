@@ -6,7 +6,10 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use nostr_gateway_pipeline::{StoreError, budget::Class};
+use nostr_gateway_pipeline::{
+    StoreError,
+    budget::{Class, UsedLists},
+};
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::{Connection, OptionalExtension};
 
@@ -18,7 +21,7 @@ use super::{
     stored_class::{self, CLASSES},
 };
 use crate::{
-    tag_index::{TagIndex, TagTail},
+    tag_index::TagTail,
     totals::{self, Total},
 };
 
@@ -46,6 +49,8 @@ pub(super) trait Evictor {
 
     /// All such authors.
     fn admitted(&self) -> BTreeSet<PublicKey>;
+
+    fn used_lists(&self) -> Arc<Vec<UsedLists>>;
 
     /// The Unix time.
     fn now(&self) -> u64;
@@ -210,19 +215,8 @@ pub(super) fn remove_oldest(
 }
 
 pub(super) fn spared(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<SparedEvents> {
-    let database = evictor.database();
-    let Some(topic) = rule.topic(database)? else { return Ok(SparedEvents::default()) };
-    let is_evicted = |row| evictor.is_evicted(row);
-    let tags = TagIndex::new(database, evictor.tag_tail());
-    SparedEvents::find(
-        database,
-        &tags,
-        &evictor.owners(),
-        &evictor.admitted(),
-        &rule.entry,
-        topic,
-        is_evicted,
-    )
+    let Some(topic) = rule.topic(evictor.database())? else { return Ok(SparedEvents::default()) };
+    SparedEvents::find(evictor, &rule.entry, topic)
 }
 
 /// Number and size of the events that a rule covers.

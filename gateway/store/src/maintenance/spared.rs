@@ -1,16 +1,15 @@
-//! The events that a retention rule must skip: those of owners, messages for them, pending deliveries, and
-//! the decisions of moderators.
+//! The events that a retention rule must skip: those of owners, messages for them, pending deliveries,
+//! the decisions of moderators, and the lists that plugins use.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
 use nostr_gateway_protocol::{
-    PublicKey,
     inbox::CARD,
     kinds::{GIFT_WRAP, MODERATION},
 };
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::params_from_iter;
 
-use super::retention_filter::RetentionCutoff;
+use super::{retention_filter::RetentionCutoff, selection::Evictor, used_lists};
 use crate::{
     memory, open,
     tag_index::TagIndex,
@@ -29,16 +28,14 @@ pub(super) struct SparedEvents {
 }
 
 impl SparedEvents {
-    /// `topic` is the id of the rule's topic. Events for which `is_evicted` holds are left out.
+    /// `topic` is the id of the rule's topic.
     pub fn find(
-        connection: &Connection,
-        tags: &TagIndex<'_>,
-        owners: &BTreeSet<PublicKey>,
-        admitted: &BTreeSet<PublicKey>,
+        evictor: &impl Evictor,
         cutoff: &RetentionCutoff,
         topic: i64,
-        is_evicted: impl Fn(i64) -> bool,
     ) -> rusqlite::Result<Self> {
+        let connection = evictor.database();
+        let tags = TagIndex::new(connection, evictor.tag_tail());
         let mut spared = Self { head: open::head(connection)?.cast_signed(), ..Self::default() };
         let mut add = |from: &str, values: &[i64]| -> rusqlite::Result<()> {
             let mut statement = connection.prepare_cached(&format!(
@@ -49,7 +46,7 @@ impl SparedEvents {
             let mut rows = statement.query(params_from_iter([topic].iter().chain(values)))?;
             while let Some(row) = rows.next()? {
                 let event = row.get(0)?;
-                if !is_evicted(event)
+                if !evictor.is_evicted(event)
                     && spared.rows.insert(event)
                     && cutoff.rule.covers(row.get(1)?)
                 {
@@ -59,7 +56,11 @@ impl SparedEvents {
             }
             Ok(())
         };
-        for owner in owners {
+
+        for row in used_lists::rows(evictor, |kind| cutoff.rule.covers(kind))? {
+            add("events WHERE row = ?2", &[row])?;
+        }
+        for owner in evictor.owners().iter() {
             if let Some(author) = memory::author_number(connection, owner)? {
                 add("events INDEXED BY events_by_author WHERE author = ?2", &[author.into()])?;
             }
@@ -70,7 +71,7 @@ impl SparedEvents {
             }
         }
         if cutoff.rule.kinds.is_empty() {
-            for key in admitted {
+            for key in &evictor.admitted() {
                 let Some(author) = memory::author_number(connection, key)? else { continue };
                 for kind in MODERATION {
                     let from = "events INDEXED BY events_by_author WHERE author = ?2 AND kind = ?3";

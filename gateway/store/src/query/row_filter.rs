@@ -203,6 +203,12 @@ impl<'q> RowFilter<'q> {
                     !viewer.keys().is_empty()
                         && event()?.is_some_and(|event| viewer.is_author(&event))
                 }
+                Relation::OutsideRoom => {
+                    event()?.is_none_or(|event| viewer.is_outside_room_of(&event))
+                }
+                Relation::DeletesPersonal => {
+                    event()?.is_none_or(|event| kinds::personal_kind(&event).is_some())
+                }
                 Relation::Writer => {
                     let mut select = connection.prepare_cached(WRITER)?;
                     let writer: Option<i64> = select.query_row([place.row], |row| row.get(0))?;

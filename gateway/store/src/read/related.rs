@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use nostr_gateway_pipeline::{
-    Audience, LocalReason, Origin, Placement, Related, StoreError, Viewer,
+    Audience, LocalReason, Origin, Placement, PrivateTopics, Related, StoreError, Viewer,
 };
 use nostr_gateway_protocol::{
     Event, EventId, TopicName, kinds,
@@ -46,7 +46,7 @@ impl Store {
                     related.present = unstored_private(&snapshot, memory, &event.id)?;
                 }
                 add_answered(&snapshot, memory, event, &mut related)?;
-                related.hinted_topics = hinted_topics(&snapshot, memory, event)?;
+                related.hinted_topics = hinted_topics(&snapshot, memory, &self.private, event)?;
             }
             Ok(related)
         })
@@ -101,6 +101,7 @@ fn unstored_private(
 fn hinted_topics(
     connection: &Connection,
     memory: &MemoryIndex,
+    private: &PrivateTopics,
     event: &Event,
 ) -> rusqlite::Result<Vec<String>> {
     let mut topics = Vec::new();
@@ -110,11 +111,13 @@ fn hinted_topics(
         let is_public = target.is_some_and(|target| {
             target.is_from_relay
                 || matches!(
-                    target.audience,
+                    private.audience_for_clients(&target),
                     Audience::Public | Audience::Local(LocalReason::Fetched)
                 )
         });
-        if !is_public {
+        let names_replicas =
+            TopicName::new(&topic).is_ok_and(|name| private.is_for_replicas(&name));
+        if !is_public && !names_replicas {
             topics.push(topic);
         }
     }
@@ -128,10 +131,8 @@ fn add_answered(
     event: &Event,
     Related { answered, answers_waiting, .. }: &mut Related,
 ) -> rusqlite::Result<()> {
-    if kinds::is_list_or_profile(event.kind) {
-        return Ok(());
-    }
-    if let Some(identifier) = event.identifier() {
+    if let Some(identifier) = event.identifier().filter(|_| !kinds::is_list_or_profile(event.kind))
+    {
         let rows = versions::rows(connection, &event.pubkey, event.kind, identifier)?;
         // A version that has outlasted a newer, private one does not make the next one public.
         if rows.first().map_or(Ok(true), |row| versions::is_older(connection, *row))? {
@@ -172,7 +173,10 @@ fn affected(
         && let Some(author) = memory.author(connection, &event.pubkey)?
     {
         related.affected.push(of_author(connection, author)?);
-        let sql = "SELECT 1 FROM events INDEXED BY events_by_author WHERE author = ?1 AND created_at <= ?2";
+
+        // Requests do not count, or each one would be the reason for passing on the next.
+        let sql = "SELECT 1 FROM events INDEXED BY events_by_author \
+                   WHERE author = ?1 AND created_at <= ?2 AND kind NOT IN (5, 62)";
         if connection.prepare_cached(sql)?.exists((author, event.created_at.cast_signed()))? {
             related.obsoleted.clone_from(&related.affected);
         }

@@ -5,7 +5,7 @@ use nostr_gateway_pipeline::{
     Span, StoreError,
     upstream_store::{LiftedBan, QueryPartId},
 };
-use nostr_gateway_protocol::{Event, Filter};
+use nostr_gateway_protocol::{Event, EventId, Filter, embedded::REPOST_KINDS};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{Backfill, BackfillError, BackfillState, Failed, Pager, coverage, pager::PageProgress};
@@ -53,6 +53,14 @@ impl LookBack {
     /// Adds the lifted bans that concern this filter. A new query has lost nothing by them.
     fn plan_unbanned(&mut self, filter: &Filter, bans: Vec<(u64, LiftedBan)>) {
         for (number, ban) in bans {
+            // The ban counts as handled only after its last query.
+            if let LiftedBan::Event(id) = ban
+                && self.whole_at.is_some()
+                && let Some(reposts) = reposts_in(filter, id)
+            {
+                self.unbanned.push((number - 1, reposts));
+            }
+
             let mut filter = filter.clone();
             let is_selected = match ban {
                 LiftedBan::Author(author) => narrow(&mut filter.authors, author),
@@ -60,7 +68,9 @@ impl LookBack {
             };
             if is_selected && self.whole_at.is_some() {
                 self.unbanned.push((number, filter));
-            } else if self.unbanned.is_empty() {
+            } else if let Some((handled, _)) = self.unbanned.last_mut() {
+                *handled = number;
+            } else {
                 self.last_ban = number;
             }
         }
@@ -136,6 +146,23 @@ fn narrow<T: PartialEq>(list: &mut Option<Vec<T>>, value: T) -> bool {
     let is_allowed = list.as_ref().is_none_or(|list| list.contains(&value));
     *list = Some(vec![value]);
     is_allowed
+}
+
+/// Narrows a filter to the reposts of an event. `None` if it selects none of them.
+fn reposts_in(filter: &Filter, id: EventId) -> Option<Filter> {
+    let mut kinds = REPOST_KINDS.to_vec();
+    kinds.retain(|kind| filter.kinds.as_ref().is_none_or(|selected| selected.contains(kind)));
+    if kinds.is_empty() {
+        return None;
+    }
+
+    // A filter has only one condition for each letter.
+    let mut filter = Filter { kinds: Some(kinds), ..filter.clone() };
+    if filter.tags.iter().all(|(letter, _)| *letter != b'e') {
+        filter.tags.push((b'e', vec![id.to_string()]));
+        filter.tags.sort();
+    }
+    Some(filter)
 }
 
 impl Backfill<'_> {

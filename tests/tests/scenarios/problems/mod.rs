@@ -37,7 +37,7 @@ table! {
     #[ignore = "needs root"]
     storage::a_filling_disk_is_freed => DiskLow, DiskFull;
     #[ignore = "needs strace"]
-    storage::a_failing_disk_recovers => StoreFailing;
+    storage::a_failing_disk_recovers => StoreFailing, AccessUnsaved;
 
     #[ignore = "needs faketime"]
     machine::a_wrong_clock_is_set => ClockWrong;
@@ -82,6 +82,7 @@ table! {
 
     plugins::a_plugin_is_mended => PluginDown, PluginUpdateRefused, PluginFailing;
     plugins::a_blocklist_gets_its_list => PluginIneffective, DownloadFailing;
+    plugins::a_mute_list_is_fetched => PluginListMissing;
     plugins::a_list_is_corrected => PluginWarning;
     plugins::a_private_address_is_granted => PrivateAddress;
     plugins::a_timer_gets_its_counter_back => JobFailing;

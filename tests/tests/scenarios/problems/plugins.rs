@@ -6,7 +6,7 @@ use nostr_gateway::pipeline::problems::ProblemCode;
 use nostr_gateway_tests::{GatewayBuilder, WebServer, events, http, plugins::replace};
 use nostr_sdk::Keys;
 
-use super::support::{DAY_S, Ended, HOUR_S, MINUTE, after_running_for, codes, listed, run};
+use super::support::{DAY_S, Ended, HOUR_S, MINUTE, after_running_for, codes, listed, relay, run};
 use crate::{
     common::plugin_host::{fixture, note},
     plugin_jobs::{ask, builder, connect, hold, in_job, install, wait_until_stored},
@@ -53,6 +53,19 @@ pub async fn a_plugin_is_mended() -> [Ended; 3] {
     let failing = failing.ends(&gateway).await;
     client.publish_accepted(&note("panic")).await;
     [down, update, failing]
+}
+
+pub async fn a_mute_list_is_fetched() -> [Ended; 1] {
+    let (curator, relay) = (Keys::generate(), relay().await);
+    relay.store(&events::event(&curator, 10_000, "", &[], events::now()));
+    let settings = format!("mute_lists = ['{}']", curator.public_key());
+    let gateway =
+        builder().install_shipped_plugin("blocklist", &settings, &["lookup"]).start().await;
+
+    let mut missing =
+        listed(&gateway, ProblemCode::PluginListMissing, "blocklist", "mute list").await;
+    missing.fill("wss://RELAY", &relay.url()).run_command(&gateway).await;
+    [missing.ends(&gateway).await]
 }
 
 pub async fn a_blocklist_gets_its_list() -> [Ended; 2] {

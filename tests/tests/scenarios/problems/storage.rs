@@ -172,7 +172,7 @@ pub async fn a_filling_disk_is_freed() -> [Ended; 2] {
     [low, full]
 }
 
-pub async fn a_failing_disk_recovers() -> [Ended; 1] {
+pub async fn a_failing_disk_recovers() -> [Ended; 2] {
     let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
     let mut strace = Command::new("strace");
     strace.args(["-f", "-o", "/dev/null", "-p", &gateway.pid().to_string()]);
@@ -183,9 +183,19 @@ pub async fn a_failing_disk_recovers() -> [Ended; 1] {
 
     let mut failing = listed(&gateway, ProblemCode::StoreFailing, "", "cannot be stored").await;
     assert!(failing.run_command(&gateway).await.contains("store_failing"));
+
+    let key = Keys::generate().public_key().to_hex();
+    assert!(gateway.command(&["ban", &key]).await.stderr.contains("applies it anyway"));
+    let mut unsaved = listed(&gateway, ProblemCode::AccessUnsaved, "", "is not saved").await;
+    unsaved.run_command(&gateway).await;
+
     strace.signal("INT");
     strace.exit(MINUTE).await;
-    let ended = failing.ends(&gateway).await;
+    let ended = [failing.ends(&gateway).await, unsaved.ends(&gateway).await];
     publish(&gateway, &note("the disk works")).await;
-    [ended]
+
+    let mut gateway = gateway;
+    gateway.interrupt().await;
+    assert!(gateway.command(&["banned", "--json"]).await.stdout.contains(&key));
+    ended
 }

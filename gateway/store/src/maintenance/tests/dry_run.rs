@@ -97,8 +97,13 @@ async fn overlapping_rules_remove_exactly_what_was_predicted() {
             };
             bench.write_to((0..300).map(event).collect(), topics).await;
         }
-        let settings =
-            RetentionSettings { rules: &rules, storage: &storage, owners: &owners, admitted: &[] };
+        let settings = RetentionSettings {
+            rules: &rules,
+            storage: &storage,
+            owners: &owners,
+            admitted: &[],
+            used_lists: &[],
+        };
         let (predicted, removed) = predict_and_remove(&mut bench, &settings).await;
         assert_eq!(predicted, removed, "seed {seed}: {rules:?}");
         assert!(removed.0[0] > 0);
@@ -114,7 +119,13 @@ async fn the_estimate_for_the_size_limit_is_close_for_similar_events() {
     let mut bench = Bench::new(storage.clone(), &[]).await;
     let author = "2".repeat(64);
     bench.write((0..12_000).map(|n| unsigned(n, &author, 1, 12_000 - n, &[])).collect()).await;
-    let settings = RetentionSettings { rules: &[], storage: &storage, owners: &[], admitted: &[] };
+    let settings = RetentionSettings {
+        rules: &[],
+        storage: &storage,
+        owners: &[],
+        admitted: &[],
+        used_lists: &[],
+    };
     let (predicted, removed) = predict_and_remove(&mut bench, &settings).await;
     let (predicted, removed) = (predicted.0[2], removed.0[2]);
     assert!(removed > 4_000 && predicted.abs_diff(removed) <= 500, "{predicted}, {removed}");

@@ -81,31 +81,26 @@ impl EventFilter for Moderators {
 impl Moderators {
     /// Hides the event in each topic in which a moderator objects to it, or to what it reposts.
     fn hide(&mut self, event: &Event, topics: &[String], now: u64) {
-        let is_repost = references::reposted(event).is_some();
+        // The event itself comes first, because an objection to a repost outlasts an `unhide` of its original.
         let originals = originals(event);
-        let shown = std::iter::once(event).chain(&originals);
-        let shown = Vec::from_iter(shown.map(|event| (event, reports::about(event))));
+        let mut parts = vec![Part { event, reports: reports::about(event), is_original: false }];
+        if references::REPOSTS.contains(&event.kind) {
+            parts.push(Part { event, reports: reports::about_reposted(event), is_original: true });
+        }
+        for original in &originals {
+            let mut reports = reports::about_reposted(original);
+            reports.extend(reports::about(original));
+            parts.push(Part { event: original, reports, is_original: true });
+        }
+
         for (topic, moderators) in topics.iter().filter_map(|name| self.topics.get_key_value(name))
         {
-            // An objection to a repost itself comes first, because it outlasts an `unhide` of the original.
-            let objection = shown.iter().enumerate().find_map(|(depth, (inner, reports))| {
+            let objection = parts.iter().find_map(|part| {
                 // Otherwise a moderator who mutes a word could not explain why.
-                let mut others =
-                    moderators.iter().filter(|key| ![&event.pubkey, &inner.pubkey].contains(key));
-                others.find_map(|moderator| {
+                let authors = [&event.pubkey, &part.event.pubkey];
+                moderators.iter().filter(|key| !authors.contains(key)).find_map(|moderator| {
                     let list = self.lists.get_mut(moderator)?.current(moderator);
-                    let (reason, is_for_original) = match reports.get(moderator) {
-                        Some(reason) => (reason.clone(), depth > 0),
-                        None => {
-                            // A repost is in the thread of its original.
-                            let mute = list.find_direct(inner, now)?;
-                            let is_for_original =
-                                depth > 0 || is_repost && matches!(mute, Mute::Thread);
-                            (mutes::reason(mute), is_for_original)
-                        }
-                    };
-                    let prefix = if is_for_original { "repost of a hidden event: " } else { "" };
-                    Some((moderator, format!("{prefix}{reason}")))
+                    Some((moderator, part.objection(moderator, list, now)?))
                 })
             });
             if let Some((moderator, reason)) = objection {
@@ -137,6 +132,27 @@ impl Moderators {
     fn topics_of(&self, moderator: &str) -> Vec<String> {
         let topics = self.topics.iter().filter(|(_, keys)| keys.iter().any(|key| key == moderator));
         topics.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+/// An event, or what it reposts.
+struct Part<'e> {
+    event: &'e Event,
+    /// The reasons, by moderator.
+    reports: BTreeMap<String, String>,
+    is_original: bool,
+}
+
+impl Part<'_> {
+    /// Returns why a moderator objects to it. The gateway tells by the prefix what `unhide` of the original ends.
+    fn objection(&self, moderator: &str, list: &MuteList, now: u64) -> Option<String> {
+        // A repost is in a thread only by its original.
+        let is_repost = !self.is_original && references::REPOSTS.contains(&self.event.kind);
+        let applies = |mute: &Mute| !(is_repost && matches!(mute, Mute::Thread));
+        let muted = || list.find_direct(self.event, now).filter(applies).map(mutes::reason);
+
+        let reason = self.reports.get(moderator).cloned().or_else(muted)?;
+        Some(if self.is_original { format!("repost of a hidden event: {reason}") } else { reason })
     }
 }
 

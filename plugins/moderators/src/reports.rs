@@ -86,17 +86,26 @@ pub fn index_stored(moderator: &str, targets: &mut Targets) {
     log::warn(&format!("the oldest reports of {moderator} were not read"));
 }
 
-/// Returns the reasons of the reports that apply to an event, by moderator.
+/// Returns the reasons of the reports about an event or its author, by moderator.
 pub fn about(event: &Event) -> BTreeMap<String, String> {
     let address = references::address(event);
-    let is_repost = references::REPOSTS.contains(&event.kind);
-    let reposted_address = is_repost.then(|| references::values(event, "a").next_back()).flatten();
-    let subjects = [
+    find([
         Some(Subject::Event(&event.id)),
         Some(Subject::Author(&event.pubkey)),
-        references::reposted(event).map(Subject::Event),
-        address.as_deref().or(reposted_address).map(Subject::Address),
-    ];
+        address.as_deref().map(Subject::Address),
+    ])
+}
+
+/// Like [`about`], for the event that the tags of a repost name. That event need not be stored.
+pub fn about_reposted(event: &Event) -> BTreeMap<String, String> {
+    if !references::REPOSTS.contains(&event.kind) {
+        return BTreeMap::new();
+    }
+    let address = references::values(event, "a").next_back();
+    find([references::reposted(event).map(Subject::Event), address.map(Subject::Address)])
+}
+
+fn find<'e>(subjects: impl IntoIterator<Item = Option<Subject<'e>>>) -> BTreeMap<String, String> {
     let values = subjects.into_iter().flatten().filter_map(|subject| kv::get(&key(subject)));
     let texts = Vec::from_iter(values.filter_map(|value| String::from_utf8(value).ok()));
     let lines = texts.iter().flat_map(|text| text.lines());

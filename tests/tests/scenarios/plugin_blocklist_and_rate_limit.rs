@@ -219,6 +219,6 @@ async fn shipped_plugins_can_be_installed_unchanged() {
     let mut client = at(&gateway).await;
     client.publish_accepted(&events::note(&Keys::generate(), "hello")).await;
     let shown = gateway.command(&["plugin", "show", "blocklist"]).await;
-    assert!(shown.stdout.contains("log, config; optional lookup"), "{shown:?}");
+    assert!(shown.stdout.contains("log, config, facts; optional lookup"), "{shown:?}");
     assert!(shown.stdout.contains("not granted     lookup"), "{shown:?}");
 }

@@ -72,7 +72,7 @@ pub fn blocklist(builder: &GatewayBuilder, id: &str, blocked: &[String]) {
     let words: Vec<_> = (0..10).map(|n| format!("\"casino number {n}\"")).collect();
     let manifest = format!(
         "id = \"{id}\"\nversion = \"1.0.0\"\nworld = \"event-filter\"\nfile = \"{component}\"\n\
-         capabilities = [\"log\", \"config\"]\noptional_capabilities = [\"lookup\", \"downloads\"]\n\
+         capabilities = [\"log\", \"config\", \"facts\"]\noptional_capabilities = [\"lookup\", \"downloads\"]\n\
          download_urls = \"lists\"\n[config]\nlists = []\nauthors = [{}]\nwords = [{}]\n",
         authors.join(", "),
         words.join(", ")

@@ -86,9 +86,12 @@ impl Epochs {
             && let Some(other) = self.users(&admission.invite).next()
         {
             // A used invite cannot admit another holder. If two members admitted different holders at the
-            // same time, the lower rank counts.
-            return source == Source::Member
-                && admission.rank(&self.topic) < other.rank(&self.topic);
+            // same time, the lower rank counts. A listed member gives way: it loses nothing, and the other
+            // holder would otherwise have the secret without being on any list.
+            let order = |one: &Admission| {
+                (roster.body().members.contains_key(&one.member), one.rank(&self.topic))
+            };
+            return source == Source::Member && order(admission) < order(other);
         }
 
         let listed = if is_returning { 0 } else { roster.body().members.len() };

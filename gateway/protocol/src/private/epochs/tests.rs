@@ -166,6 +166,23 @@ fn a_returning_member_uses_up_an_invite_for_one_gateway() {
 }
 
 #[test]
+fn a_holder_that_was_admitted_beside_a_returning_member_is_listed() {
+    for holder in 10..18 {
+        let (mut all, _) = private_topic(3);
+        let [admin, member, _] = &mut all[..] else { unreachable!() };
+        let invite = admin.invite(Uses::Once);
+        assert!(meet(member, admin));
+
+        assert!(meet(&mut Member::accept(3, &invite), admin));
+        assert!(meet(&mut Member::accept(holder, &invite), member));
+        assert!(meet(member, admin));
+        for one in [admin, member] {
+            assert_eq!(one.epochs.members(), [1, 2, 3, holder].map(id).into());
+        }
+    }
+}
+
+#[test]
 fn any_member_admits_the_holder_of_an_invite() {
     let (mut all, invite) = private_topic(3);
     let mut newcomer = Member::accept(9, &invite);

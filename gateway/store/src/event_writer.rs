@@ -107,10 +107,23 @@ impl EventWriter for Store {
     }
 
     fn remove(&self, removal: Removal) -> Result<u64, StoreError> {
-        let (answer, removed) = crossbeam_channel::bounded(1);
-        let answer = Box::new(move |result| drop(answer.send(result)));
-        self.writes.send(WriteCommand::Remove(removal, answer))?;
-        removed.recv().map_err(|_| StoreError::Closed)?
+        let reposts = match removal {
+            Removal::Event(id) => self.reposts_of(id)?,
+            Removal::Author { .. } | Removal::Events(_) => Vec::new(),
+        };
+        let reposts = reposts.iter().filter(|repost| !repost.is_allowed);
+
+        // All are queued first, so that they can share commits.
+        let mut answers = Vec::new();
+        for removal in
+            std::iter::once(removal).chain(reposts.map(|repost| Removal::Event(repost.id)))
+        {
+            let (answer, removed) = crossbeam_channel::bounded(1);
+            let answer = Box::new(move |result| drop(answer.send(result)));
+            self.writes.send(WriteCommand::Remove(removal, answer))?;
+            answers.push(removed);
+        }
+        answers.iter().map(|removed| removed.recv().map_err(|_| StoreError::Closed)?).sum()
     }
 
     fn record_discarded(&self, event: &VerifiedEvent, discard: Discard) {

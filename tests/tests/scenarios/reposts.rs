@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use data_encoding::{BASE64, HEXLOWER};
 use nostr_gateway_tests::{
     Gateway, GatewayBuilder, RawClient, ScriptedRelay,
     assert_events::assert_filter_has_exactly,
     events::{self, event, now},
-    http,
     scripted::Script,
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use crate::GATEWAY;
 
@@ -36,18 +33,7 @@ async fn publish(gateway: &Gateway, events: impl IntoIterator<Item = &Event>) {
 
 /// Calls a method of the management API (NIP-86) that must succeed.
 async fn call(gateway: &Gateway, admin: &Keys, method: &str, params: Value) {
-    let body = json!({"method": method, "params": params}).to_string();
-    let (url, hash) =
-        (format!("http://{}/", gateway.relay), HEXLOWER.encode(&Sha256::digest(&body)));
-    let tags: [&[&str]; 3] = [&["u", &url], &["method", "POST"], &["payload", &hash]];
-    let proof = events::json(&event(admin, 27_235, "", &tags, now()));
-    let authorization = format!("Nostr {}", BASE64.encode(proof.as_bytes()));
-
-    let headers =
-        [("Content-Type", "application/nostr+json+rpc"), ("Authorization", &authorization)];
-    let response = http::with_body(&gateway.relay, "POST", "/", &headers, &body).await;
-    let reply: Value = serde_json::from_str(&response.body).unwrap();
-    assert_eq!(reply["result"], true, "{method}: {reply}");
+    assert_eq!(crate::management::call(gateway, admin, method, params).await, true, "{method}");
 }
 
 fn builder(name: &str) -> GatewayBuilder {
@@ -264,10 +250,10 @@ async fn unhide_of_a_reported_note_shows_reposts_without_their_own_reason() {
 
     // These get it while they are hidden with the note.
     let [hidden, reported] = [6; 2].map(|kind| repost(kind, &note));
-    let (meanwhile, marker) = (reposts(&note), events::note(&muted_after, "marker"));
+    let (while_hidden, marker) = (reposts(&note), events::note(&muted_after, "marker"));
     publish(
         &gateway,
-        meanwhile.iter().chain([&hidden, &reported, &repost_by(&muted_after, 6), &marker]),
+        while_hidden.iter().chain([&hidden, &reported, &repost_by(&muted_after, 6), &marker]),
     )
     .await;
     decide(&gateway, &["hide"], &hidden).await;
@@ -276,7 +262,7 @@ async fn unhide_of_a_reported_note_shows_reposts_without_their_own_reason() {
     shows(&gateway, "after more reposts", []).await;
 
     decide(&gateway, &["unhide"], &note).await;
-    let mut visible = Vec::from_iter(meanwhile.iter().chain([&note, &earlier]));
+    let mut visible = Vec::from_iter(while_hidden.iter().chain([&note, &earlier]));
     shows(&gateway, "after unhide", visible.clone()).await;
 
     let (later, reported) = (reposts(&note), repost(6, &note));
@@ -326,4 +312,20 @@ async fn unhide_of_spam_shows_reposts_without_their_own_reason() {
     }
     shows(&gateway, "after later reposts", earlier.iter().chain(&later).chain([&note, &marker]))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn decisions_cover_reposts_that_only_embed_the_note() {
+    let gateway = builder("A").start().await;
+    let note = new_note();
+    let untagged = event(&Keys::generate(), 6, &events::json(&note), &[], now());
+    let all = [&note, &untagged, &repost(16, &repost(6, &note))];
+    publish(&gateway, all).await;
+
+    decide(&gateway, &["hide"], &note).await;
+    shows(&gateway, "after hide", []).await;
+    decide(&gateway, &["unhide"], &note).await;
+    shows(&gateway, "after unhide", all).await;
+    decide(&gateway, &["ban", "--event"], &note).await;
+    assert_eq!(gateway.command(&["export"]).await.stdout, "");
 }

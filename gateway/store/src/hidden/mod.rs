@@ -6,7 +6,7 @@
 mod by_id;
 pub(crate) mod operator;
 mod plugins;
-pub(crate) mod reposts;
+mod reposts;
 
 use std::collections::BTreeSet;
 

@@ -54,8 +54,7 @@ impl Store {
     /// When the database cannot be written.
     pub fn hide_event(&self, id: EventId, hide: Hide) -> Result<bool, StoreError> {
         *self.memory.has_hidden_ids.lock() = Some(true);
-        let memory = self.memory.clone();
-        let added = self.write_hidden(move |connection, changed| {
+        let added = self.write_hidden(move |connection, _| {
             let mut author = None;
             if let Some(row) = event_rows::row_of(connection, &id)? {
                 super::add(connection, row, &hide)?;
@@ -63,10 +62,11 @@ impl Store {
             }
 
             let is_new = super::by_id::save(connection, id, author, &hide)?;
-            super::reposts::update_reposts(connection, changed, &memory, id)?;
             Ok(is_new.into())
-        });
-        Ok(added? > 0)
+        })?;
+
+        self.update_reposts(id)?;
+        Ok(added > 0)
     }
 
     /// Shows an event everywhere. If a plugin has hidden it, no plugin can do so again. Returns whether it
@@ -75,7 +75,6 @@ impl Store {
     /// # Errors
     /// When the database cannot be written.
     pub fn unhide_event(&self, id: EventId) -> Result<bool, StoreError> {
-        let memory = self.memory.clone();
         let removed = self.write_hidden(move |connection, changed| {
             let mut ended =
                 connection.execute("DELETE FROM hidden_ids WHERE id = ?1", [id.0])? as u64;
@@ -88,10 +87,11 @@ impl Store {
                 ended += super::end(connection, changed, "event = ?1", [row])?;
             }
 
-            super::reposts::update_reposts(connection, changed, &memory, id)?;
             Ok(ended)
-        });
-        Ok(removed? > 0)
+        })?;
+
+        self.update_reposts(id)?;
+        Ok(removed > 0)
     }
 
     /// Lists up to `max` hidden events that were stored before a sequence number.

@@ -1,72 +1,75 @@
 //! Finds the stored reposts of an event, and applies the operator's decisions about that event to them.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
-
-use nostr_gateway_pipeline::{LookupBudget, Role, hiding::Hide};
+use nostr_gateway_pipeline::{StoreError, hiding::Hide, moderation::RuleList};
 use nostr_gateway_protocol::{
-    EventId, Filter,
+    EventId,
     embedded::{REPOST_KINDS, originals},
 };
 use rusqlite::{Connection, OptionalExtension};
 
 use super::by_id::{REPOST, restore};
-use crate::{
-    event_rows,
-    memory::{MemoryIndex, topic_versions::ChangeTracker},
-    query,
-};
+use crate::{Store, event_rows, read::reader_pool::TimeSlice};
 
-const SELECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// No index has the events inside reposts, so this reads all reposts.
+const WITH_ID: &str = "SELECT json FROM events INDEXED BY events_by_kind WHERE kind IN (?2, ?3, ?4) AND instr(json, ?1) \
+    UNION ALL SELECT json FROM review_queue WHERE instr(json, ?1)";
 
-/// The ids of the stored reposts that show an event, by their rows. It includes reposts of reposts.
-pub(crate) fn stored_reposts(
-    connection: &Connection,
-    memory: &MemoryIndex,
-    id: EventId,
-) -> rusqlite::Result<BTreeMap<i64, EventId>> {
-    let cost = &mut LookupBudget::new(u64::MAX, Instant::now() + SELECT_TIMEOUT);
-    let operator = Role::Operator.into();
+pub(crate) struct Repost {
+    pub id: EventId,
+    /// The operator has exempted it from bans.
+    pub is_allowed: bool,
+}
 
-    let mut reposts = BTreeMap::new();
-    let mut pending = vec![id];
-    while let Some(named) = pending.pop() {
-        let filter = Filter {
-            kinds: Some(REPOST_KINDS.to_vec()),
-            tags: vec![(b'e', vec![named.to_string()])],
-            ..Filter::default()
-        };
-        let rows = query::select(connection, memory, &filter, None, &operator, usize::MAX, cost);
-        for row in rows.map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))? {
-            let repost = event_rows::read_event(connection, row)?;
-            if originals(&repost).contains(&id) && reposts.insert(row, repost.id).is_none() {
-                pending.push(repost.id);
+impl Store {
+    /// The stored and held reposts that show an event, also inside another repost. Blocks, but not the writer.
+    pub(crate) fn reposts_of(&self, id: EventId) -> Result<Vec<Repost>, StoreError> {
+        let (reply, result) = crossbeam_channel::bounded(1);
+        let job =
+            move |connection: &Connection, _: TimeSlice| drop(reply.send(find(connection, id)));
+        self.readers.long.run(self.readers.own(), Box::new(job))?;
+        Ok(result.recv().map_err(|_| StoreError::Closed)??)
+    }
+
+    /// Applies the saved decisions about an event to its stored reposts. Blocks.
+    pub(super) fn update_reposts(&self, id: EventId) -> Result<(), StoreError> {
+        let reposts = self.reposts_of(id)?;
+        let memory = self.memory.clone();
+        let updated = self.write_hidden(move |connection, changed| {
+            for repost in &reposts {
+                let Some(row) = event_rows::row_of(connection, &repost.id)? else { continue };
+
+                // Removes what followed from the earlier decisions, and then applies the present ones.
+                for (hide, _) in super::decisions(connection, row)? {
+                    let is_from_operator = hide.plugin.is_none() && hide.reason == REPOST;
+                    if is_from_operator || is_overruled(connection, row, &hide)? {
+                        super::end_one(connection, changed, row, &hide)?;
+                    }
+                }
+                restore(connection, &memory, row, &event_rows::read_event(connection, row)?)?;
             }
+            Ok(0)
+        });
+        updated.map(drop)
+    }
+}
+
+fn find(connection: &Connection, id: EventId) -> rusqlite::Result<Vec<Repost>> {
+    let mut allowed =
+        connection.prepare("SELECT 1 FROM moderation WHERE list = ?1 AND item = ?2")?;
+    let mut select = connection.prepare(WITH_ID)?;
+    let [note, generic, approval] = REPOST_KINDS;
+    let mut rows = select.query((id.to_string(), note, generic, approval))?;
+
+    let mut reposts = Vec::new();
+    while let Some(row) = rows.next()? {
+        let event = event_rows::parse(row.get_ref(0)?.as_str()?)?;
+        if originals(&event).contains(&id) {
+            let is_allowed =
+                allowed.exists((RuleList::AllowedEvents.name(), event.id.to_string()))?;
+            reposts.push(Repost { id: event.id, is_allowed });
         }
     }
     Ok(reposts)
-}
-
-/// Applies the saved decisions about an event to its stored reposts.
-pub(super) fn update_reposts(
-    connection: &Connection,
-    changed: &ChangeTracker,
-    memory: &MemoryIndex,
-    id: EventId,
-) -> rusqlite::Result<()> {
-    for row in stored_reposts(connection, memory, id)?.into_keys() {
-        // Removes what followed from the earlier decisions, and then applies the present ones.
-        for (hide, _) in super::decisions(connection, row)? {
-            let is_from_operator = hide.plugin.is_none() && hide.reason == REPOST;
-            if is_from_operator || is_overruled(connection, row, &hide)? {
-                super::end_one(connection, changed, row, &hide)?;
-            }
-        }
-        restore(connection, memory, row, &event_rows::read_event(connection, row)?)?;
-    }
-    Ok(())
 }
 
 /// Whether a plugin hides a repost only for its original, which the operator has shown against plugins.
@@ -83,7 +86,16 @@ pub(super) fn is_overruled(
     let Some(repost) = event_rows::read_event(connection, row).optional()? else {
         return Ok(false);
     };
-    let Some(original) = originals(&repost).pop() else { return Ok(false) };
+
+    // Of several events inside each other, none may be hidden for itself.
     let mut unhidden = connection.prepare_cached("SELECT 1 FROM unhidden WHERE event = ?1")?;
-    unhidden.exists([event_rows::row_of(connection, &original)?])
+    let mut is_shown = false;
+    for id in originals(&repost) {
+        let Some(original) = event_rows::row_of(connection, &id)? else { continue };
+        if super::decisions(connection, original)?.iter().any(|(hide, _)| !hide.is_for_original()) {
+            return Ok(false);
+        }
+        is_shown |= unhidden.exists([original])?;
+    }
+    Ok(is_shown)
 }

@@ -1,6 +1,6 @@
 //! Removes events that were replaced, deleted, banned or evicted, or whose author vanished.
 
-use nostr_gateway_pipeline::{DiscardReason, Removal, budget::Pool, moderation::RuleList};
+use nostr_gateway_pipeline::{DiscardReason, Removal, budget::Pool};
 use nostr_gateway_protocol::{EventId, PublicKey, kinds};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -95,22 +95,8 @@ pub(crate) fn remove_requested(
     changed: &ChangeTracker,
     removal: &Removal,
 ) -> rusqlite::Result<u64> {
-    let mut removals = vec![removal.clone()];
-    if let Removal::Event(id) = removal {
-        let mut allowed =
-            connection.prepare_cached("SELECT 1 FROM moderation WHERE list = ?1 AND item = ?2")?;
-        for repost in hidden::reposts::stored_reposts(connection, memory, *id)?.into_values() {
-            if !allowed.exists((RuleList::AllowedEvents.name(), repost.to_string()))? {
-                removals.push(Removal::Event(repost));
-            }
-        }
-    }
-
-    let mut removed = 0;
-    for removal in &removals {
-        removed += remove_selected(connection, memory, changed, removal)?;
-        waiting::end_removed(connection, removal)?;
-    }
+    let removed = remove_selected(connection, memory, changed, removal)?;
+    waiting::end_removed(connection, removal)?;
     Ok(removed)
 }
 

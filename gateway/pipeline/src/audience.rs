@@ -47,7 +47,7 @@ pub enum LocalReason {
     Mirrored,
     /// A plugin that gets only public events did not accept it when its sharing was due.
     Filtered,
-    /// A request from a client without access that has deleted nothing here.
+    /// A request of a banned author, or from a client without access, that has deleted nothing here.
     NoEffect,
 }
 

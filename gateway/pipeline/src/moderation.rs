@@ -232,8 +232,7 @@ impl Moderation {
             return Some(Reason::blocked("the author is banned"));
         }
 
-        let is_banned = |id: &EventId| rules.banned_events.contains_key(id);
-        if !rules.banned_events.is_empty() && embedded::originals(event).iter().any(is_banned) {
+        if self.bans_original_of(event) {
             return Some(Reason::blocked("this is a repost of a banned event"));
         }
 
@@ -256,6 +255,12 @@ impl Moderation {
     /// Whether this event is banned by its id.
     pub fn bans_event(&self, id: &EventId) -> bool {
         self.rules.load().banned_events.contains_key(id)
+    }
+
+    /// Whether the event is a repost of a banned one.
+    pub(crate) fn bans_original_of(&self, event: &Event) -> bool {
+        let banned = &self.rules.load().banned_events;
+        !banned.is_empty() && embedded::originals(event).iter().any(|id| banned.contains_key(id))
     }
 
     /// Whether this peer is neither dialed nor accepted.

@@ -226,6 +226,9 @@ impl Placing<'_> {
             Target::Topics(topics)
                 if topics.is_empty() && self.is_from_relay() && self.plugins.route.is_none() =>
             {
+                if self.routing.private.may_be_for_any_room(self.event) {
+                    return Some(LocalReason::Group);
+                }
                 return self.routing.local_reason(self.event).map(|_| LocalReason::Mirrored);
             }
             Target::Topics(_)

@@ -62,6 +62,16 @@ pub struct TopicProgress {
     pub is_unconfirmed: bool,
 }
 
+impl PrivateTopic {
+    /// Whether its room has one of these ids. A stopped gateway does not know the id, so any counts then.
+    fn may_have_room(&self, ids: &[RoomId]) -> bool {
+        match &self.room {
+            Some(room) => ids.contains(&room.id),
+            None => self.is_joined && !self.is_for_replicas && !ids.is_empty(),
+        }
+    }
+}
+
 impl PrivateTopics {
     /// Topics with their readers, and no other rights.
     pub fn new(
@@ -125,13 +135,14 @@ impl PrivateTopics {
         self.list().get(name)?.room.clone()
     }
 
-    /// Whether the event is for the room of this topic. A stopped gateway does not know the ids of its rooms, so any
-    /// id of that form counts then.
     pub(super) fn may_be_for_room(&self, name: &TopicName, event: &Event) -> bool {
-        self.has(name, |topic| match &topic.room {
-            Some(room) => room::ids_in(event).contains(&room.id),
-            None => topic.is_joined && !topic.is_for_replicas && !room::ids_in(event).is_empty(),
-        })
+        self.has(name, |topic| topic.may_have_room(&room::ids_in(event)))
+    }
+
+    pub(super) fn may_be_for_any_room(&self, event: &Event) -> bool {
+        let topics = self.list();
+        let ids = if topics.is_empty() { Vec::new() } else { room::ids_in(event) };
+        topics.values().any(|topic| topic.may_have_room(&ids))
     }
 
     pub fn is_for_replicas(&self, name: &TopicName) -> bool {

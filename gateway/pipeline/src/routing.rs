@@ -74,8 +74,9 @@ impl Routing {
         if self.is_personal(event) {
             return Some(LocalReason::Personal);
         }
-        (kinds::is_for_group(event) && !self.routes.load().shares_groups)
-            .then_some(LocalReason::Group)
+
+        let is_for_group = kinds::is_for_group(event) && !self.routes.load().shares_groups;
+        (is_for_group || self.private.may_be_for_any_room(event)).then_some(LocalReason::Group)
     }
 
     /// Whether the event is for its author alone. A route that lists its kind overrides this.

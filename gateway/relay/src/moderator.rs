@@ -183,8 +183,13 @@ impl Moderator {
         reason: String,
     ) -> Result<BanEffects, ModeratorError> {
         let details = json!({ target.field(): target.to_string(), "reason": reason });
-        let (mut entry, disconnected) =
-            self.apply(actor, "ban", details, target.ban(reason.clone())).await?;
+        let applied = self.apply(actor, "ban", details, target.ban(reason.clone())).await;
+        let (mut entry, disconnected) = applied.map_err(|error| match (error, target) {
+            (ModeratorError::Rights(why @ RightsError::Unsaved(_)), RuleTarget::Key(_)) => {
+                ModeratorError::NotRemoved(format!("{why}; repeat the ban to remove them"))
+            }
+            (error, _) => error,
+        })?;
 
         let removed = remove(&self.writer, target, &self.moderation.rules()).await;
         let deleted = removed.as_ref().ok().copied();

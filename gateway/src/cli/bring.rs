@@ -11,6 +11,7 @@ use crate::{
         sync::RelaySync,
         topic,
     },
+    pipeline::rights::OPENED_FOR_OWNER,
     protocol::{TopicName, normal_url},
 };
 
@@ -32,6 +33,10 @@ pub(super) fn run(args: BringArgs, global: &GlobalArgs) -> Outcome {
     let relays = relays
         .ok_or_else(|| Failure::usage("not a relay URL; write it like wss://relay.example.org"))?;
     Session::open_for::<OwnerAdd>(global)?.ask(&add)?;
+    if !output.json {
+        eprintln!("{} is an owner\n{OPENED_FOR_OWNER}", add.key.npub());
+    }
+
     let (session, key) = (Session::open_for::<RelaySync>(global)?, add.key);
     let (mut outcome, mut results) = (Ok(()), Vec::new());
     'relays: for url in relays {

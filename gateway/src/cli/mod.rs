@@ -181,7 +181,8 @@ enum Command {
     Refused(refused::RefusedArgs),
     /// Hide an event and its reposts from this gateway's clients, search and streams
     ///
-    /// It stays stored, and peers still get it. It need not be stored yet. With or without a running gateway.
+    /// It stays stored, and peers still get it. It need not be stored yet. Owners' events and reposts are never
+    /// hidden. With or without a running gateway.
     Hide(Printed<Hide>),
     /// Show a hidden event and its reposts again
     ///

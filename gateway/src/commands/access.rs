@@ -54,7 +54,7 @@ struct Right {
     /// An npub, the origin of a web site, an endpoint id, or the id of a plugin.
     holder: String,
     topic: Option<TopicName>,
-    /// The name of a member, the grants of a plugin, or why a moderator has no effect.
+    /// The name of a member, the grants of a plugin, or a remark on another right.
     detail: Option<String>,
     unconfirmed: bool,
     #[serde(default)]
@@ -70,11 +70,10 @@ impl Right {
     }
 
     fn note(&self) -> String {
-        match (self.state, self.role, &self.topic) {
-            (RightState::Unconfirmed | RightState::Banned, ..) => plain(self.state),
-            (_, AccessRole::Site, None) => "all topics (relay.trusted_origins)".to_owned(),
-            _ => self.detail.clone().unwrap_or_default(),
-        }
+        let mut notes =
+            Vec::from_iter((self.state != RightState::Active).then(|| plain(self.state)));
+        notes.extend(self.detail.clone());
+        notes.join("; ")
     }
 }
 
@@ -124,8 +123,14 @@ fn client_rights(gateway: &Context) -> Vec<Right> {
             rights::Right::Guest(..) => AccessRole::Guest,
             rights::Right::Site(..) | rights::Right::TrustedSite(_) => AccessRole::Site,
         };
+        let is_twice = snapshot.source(right) == Some(Source::Config) && snapshot.is_granted(right);
+        let detail = match right {
+            rights::Right::TrustedSite(_) => Some("all topics (relay.trusted_origins)"),
+            _ => is_twice.then_some("by the configuration, and also by a command"),
+        };
         Right {
             topic: right.topic().cloned(),
+            detail: detail.map(str::to_owned),
             source: snapshot.source(right),
             ..Right::new(role, right.holder().to_string(), state)
         }
@@ -217,6 +222,6 @@ impl Command for AccessConfirm {
     }
 
     fn text(&self, rights: &Rights) -> String {
-        format!("these have access now:\n{}", rights.text())
+        format!("confirmed; these are the rights now:\n{}", rights.text())
     }
 }

@@ -31,15 +31,18 @@ impl MissingLists {
 
             let UsedLists { plugin, kind, .. } = lists;
             let name = if *kind == kinds::FOLLOW_LIST { "follow" } else { "mute" };
-            let whose = match missing.len() as u64 - 1 {
-                0 => first.npub(),
-                others => format!("{} and {}", first.npub(), pluralize(others, "other", "others")),
-            };
+
+            // The admin listener shows problems, so they have no whole key.
+            let mut whose = format!("{:.12}…", first.npub());
+            if missing.len() > 1 {
+                whose +=
+                    &format!(" and {}", pluralize(missing.len() as u64 - 1, "other", "others"));
+            }
             let effect = format!(
                 "the plugin {plugin} works without the {name} list of {whose}, which is not here"
             );
 
-            let filter = json!({ "kinds": [kind], "authors": missing });
+            let filter = json!({ "kinds": [kind], "authors": ["KEY"] });
             let problem = Problem::new(ProblemCode::PluginListMissing, plugin, effect);
             let command = format!("sync wss://RELAY --filter '{filter}'");
             problems.push(problem.remedy("publish it here, or fetch it from a relay", command));

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use data_encoding::{BASE64, HEXLOWER};
 use nostr_gateway_tests::{
     Gateway, GatewayBuilder, RawClient, ScriptedRelay,
     events::{self, event, note, now},
-    free_port, http, poll_until,
+    free_port, poll_until,
     scripted::Script,
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use crate::GATEWAY;
 
@@ -37,18 +35,7 @@ async fn publish(gateway: &Gateway, events: impl IntoIterator<Item = &Event>) {
 
 /// Calls a method of the management API (NIP-86) that must succeed.
 async fn call(gateway: &Gateway, admin: &Keys, method: &str, params: Value) {
-    let body = json!({"method": method, "params": params}).to_string();
-    let (url, hash) =
-        (format!("http://{}/", gateway.relay), HEXLOWER.encode(&Sha256::digest(&body)));
-    let tags: [&[&str]; 3] = [&["u", &url], &["method", "POST"], &["payload", &hash]];
-    let proof = events::json(&event(admin, 27_235, "", &tags, now()));
-    let authorization = format!("Nostr {}", BASE64.encode(proof.as_bytes()));
-
-    let headers =
-        [("Content-Type", "application/nostr+json+rpc"), ("Authorization", &authorization)];
-    let response = http::with_body(&gateway.relay, "POST", "/", &headers, &body).await;
-    let reply: Value = serde_json::from_str(&response.body).unwrap();
-    assert_eq!(reply["result"], true, "{method}: {reply}");
+    assert_eq!(crate::management::call(gateway, admin, method, params).await, true, "{method}");
 }
 
 fn builder(name: &str) -> GatewayBuilder {
@@ -357,4 +344,16 @@ async fn a_request_to_vanish_of_a_banned_key_is_passed_on_only_if_it_deletes() {
     for path in ["/topic/town", "/"] {
         network.assert_requests_withheld(&server.new_banned_key().await, path).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_banned_keys_request_from_a_neighbor_stays_local() {
+    let network = Network::start("open").await;
+    let gateway = &network.server.gateway;
+    let request = vanish(&network.server.new_banned_key().await, "an advertisement", now());
+    publish(&network.neighbor, [&request]).await;
+    synchronize(gateway).await;
+
+    let place = gateway.command(&["where", &request.id.to_hex(), "--json"]).await.stdout;
+    assert_eq!(serde_json::from_str::<Value>(&place).unwrap()["local"]["reason"], "no_effect");
 }

@@ -107,6 +107,7 @@ mod relay_http;
 mod removals;
 mod reposts;
 mod retention;
+mod rights_commands;
 mod rights_table;
 mod room_events;
 mod rooms;

@@ -89,7 +89,8 @@ async fn a_conversation_reaches_the_members_only() {
 
     // A list is no answer. It waits like every event of this client, so nothing earlier is still held.
     let bookmarks = answer(&alice, 10_003, "e", &first);
-    assert_eq!(root.publish(&bookmarks).await, (true, String::new()));
+    let warning = "warning: this event is public, although it names a private one";
+    assert_eq!(root.publish(&bookmarks).await, (true, warning.to_owned()));
     assert_eq!(watcher.live("live").await["id"], bookmarks.id.to_hex());
     wait_until_located(&a, &bookmarks, "/deliveries/0/state", "delivered").await;
     stranger.command(&["topic", "sync", "town"]).await.assert_success();

@@ -343,6 +343,21 @@ async fn sync_adds_nothing_to_the_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_plain_import_publishes_no_event_of_the_room() {
+    let home = Home::start(builder("A")).await;
+    let (_, rows, control) = relay_with_forms(&home.room).await;
+    let lines = rows.iter().map(|(_, event)| event).chain([&control]).map(events::json);
+    let file = home.gateway.config_file().with_file_name("events.jsonl");
+    std::fs::write(&file, Vec::from_iter(lines).join("\n")).unwrap();
+    home.gateway.command(&["import", file.to_str().unwrap()]).await.assert_success();
+
+    assert_eq!(home.paths_of(&control).await, [TOWN, "/"]);
+    for (form, event) in &rows {
+        assert_eq!(home.paths_of(event).await, [""; 0], "{form}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_readers_are_warned_of_a_public_event_that_names_a_private_one() {
     let home = Home::with_clients(builder("A")).await;
     let mut rows = vec![(Client::Local, TOWN, 1, true)];
@@ -373,4 +388,29 @@ async fn only_readers_are_warned_of_a_public_event_that_names_a_private_one() {
         home.wait_until_served(Client::Site(OTHER_SITE), TOWN, event).await;
     }
     assert_none(&wrong);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repost_reveals_nothing_of_a_note_in_another_private_topic() {
+    let home = Home::start(builder("A")).await;
+    let note = events::note(&Keys::generate(), "for the attic");
+    let id = note.id.to_hex();
+    home.connect(Client::Local, ATTIC).await.publish_accepted(&note).await;
+    let repost = |tags: &[&[&str]]| {
+        events::event(&Keys::generate(), 6, &events::json(&note), tags, events::now())
+    };
+
+    let for_room = repost(&[&["e", &id], &["h", &home.room]]);
+    home.connect(Client::Local, "/").await.publish_accepted(&for_room).await;
+    assert_eq!(home.paths_of(&for_room).await, [""; 0]);
+
+    // Only a reader of the note learns that it is banned.
+    let mut stranger = home.connect(Client::Site(OTHER_SITE), "/").await;
+    let before = stranger.publish(&repost(&[&["e", &id]])).await;
+    home.gateway.command(&["ban", "--event", &id]).await.assert_success();
+    assert_eq!(stranger.publish(&repost(&[&["e", &id]])).await, before);
+    home.connect(Client::Local, "/")
+        .await
+        .publish_rejected(&repost(&[&["e", &id]]), "blocked")
+        .await;
 }

@@ -272,7 +272,8 @@ async fn a_client_that_lowercases_urls_reaches_the_room_and_no_other_topic() {
 
         let message = tagged(&Keys::generate(), 9, &id);
         let mut astray = RawClient::connect(&at.topic_url(&name.to_lowercase())).await;
-        astray.publish_rejected(&message, "restricted").await;
+        astray.publish_accepted(&message).await;
+        astray.assert_stored(&[]).await;
         RawClient::connect_from_page(&url, SITE).await.publish_accepted(&message).await;
         RawClient::connect(&at.topic_url(name)).await.assert_stored(&[message.id.to_hex()]).await;
     }

@@ -46,7 +46,7 @@ pub struct UsedLists {
     pub kind: u16,
     pub authors: BTreeSet<PublicKey>,
     pub includes_owners: bool,
-    /// It also uses the lists of all whom these follow.
+    /// It also uses the lists of the keys that these follow.
     pub includes_followed: bool,
     /// It is no problem if an author has none.
     pub are_optional: bool,

@@ -45,9 +45,11 @@ impl Ingest {
         }
 
         // The ban of a single event shows that this gateway has seen it. Only the worker knows whether this
-        // client may learn that, so it refuses such an event.
+        // client may learn that, so it refuses such an event and its reposts.
         let is_client = matches!(origin, Origin::Client { .. });
-        if !(is_client && self.moderation.bans_event(&event.id))
+        let is_banned_by_id =
+            || self.moderation.bans_event(&event.id) || self.moderation.bans_original_of(event);
+        if !(is_client && is_banned_by_id())
             && let Some(reason) = self.moderation.refusal(event)
         {
             return Err(Answer::refuse_unverified(Cause::Ban, reason));

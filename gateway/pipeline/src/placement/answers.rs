@@ -9,6 +9,15 @@ impl Placing<'_> {
     /// For an answer to private events: the topic that it goes to, if there is exactly one, and the remark.
     pub(super) fn as_answer(&self) -> Option<(Option<TopicName>, Option<Remark>)> {
         let Self { event, way, related, routing, .. } = self;
+
+        // Its client has not chosen to show the events of another private topic to this room.
+        if way.is_redirected {
+            let is_elsewhere =
+                |target: &Placement| !way.topics.iter().all(|room| target.topics.contains(room));
+            let reveals = !self.is_request() && self.secrets_of_client().any(is_elsewhere);
+            return reveals.then_some((None, Some(Remark::NotShared)));
+        }
+
         let may_enter = match &way.target {
             Target::Routed(rule) => rule.local != Some(LocalReason::Fetched),
             Target::Topics(_) if self.names_closed_topics() || self.is_deliberate() => {
@@ -91,13 +100,14 @@ impl Placing<'_> {
             && !self.way.topics.iter().any(|topic| private.is_for_replicas(topic))
     }
 
-    /// Whether the event names a private one that its client may read. Other clients must not learn of that event.
-    pub(super) fn names_secret_of_client(&self) -> bool {
-        let Some(viewer) = self.client() else { return false };
-        let mut secrets =
-            self.related.answered.iter().filter(|target| is_secret(target, &self.routing.private));
-        secrets.any(|target| {
-            viewer.is_trusted() || target.topics.iter().any(|topic| viewer.may_read_topic(topic))
+    /// The private events that it names, and that its client may read. Other clients must not learn of them.
+    pub(super) fn secrets_of_client(&self) -> impl Iterator<Item = &Placement> {
+        self.related.answered.iter().filter(|target| {
+            let may_read = |viewer: &Viewer| {
+                viewer.is_trusted()
+                    || target.topics.iter().any(|topic| viewer.may_read_topic(topic))
+            };
+            is_secret(target, &self.routing.private) && self.client().is_some_and(may_read)
         })
     }
 

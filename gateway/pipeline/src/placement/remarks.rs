@@ -13,11 +13,12 @@ impl Placing<'_> {
         {
             return undelivered().or(Some(Remark::TooManyFiles));
         }
-        if self.reaches_everyone(placement) && self.names_secret_of_client() {
+        if self.reaches_everyone(placement) && self.secrets_of_client().next().is_some() {
             return Some(Remark::NamesPrivate);
         }
-        if way.is_redirected && !self.is_request() {
-            return undelivered().or_else(|| placement.topics.first().cloned().map(Remark::Room));
+        if way.is_redirected {
+            let shortfall = self.remark_on_request(placement).or_else(undelivered);
+            return shortfall.or_else(|| placement.topics.first().cloned().map(Remark::Room));
         }
         if placement.audience == Audience::Local(LocalReason::NoEffect) {
             return undelivered();

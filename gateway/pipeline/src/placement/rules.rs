@@ -3,7 +3,7 @@
 use nostr_gateway_protocol::kinds;
 
 use super::{Placing, extend, topics::Topics};
-use crate::{Audience, LocalReason, Placement, Target, Viewer};
+use crate::{Audience, LocalReason, Placement, Target, Viewer, rights::Ban};
 
 /// Returns `None` if the rule does not apply.
 type Rule = fn(&Placing<'_>, &Topics) -> Option<Placement>;
@@ -41,20 +41,24 @@ pub(super) fn apply(placing: &Placing<'_>) -> Placement {
     placement
 }
 
-/// A client without access may remove what is here, but not use the gateway to reach others.
+/// A banned author, or a client without access, may remove what is here, but not use the gateway to reach others.
 fn request_without_effect(placing: &Placing<'_>, _: &Topics) -> Option<Placement> {
-    let applies = placing.is_request()
-        && placing.client().is_some_and(Viewer::is_outsider)
-        && placing.related.obsoleted.is_empty();
+    let Placing { event, way, related, routing, .. } = placing;
+    if !placing.is_request() || !related.obsoleted.is_empty() {
+        return None;
+    }
+
+    let is_from_store = way.target.is_resubmitted() || matches!(way.target, Target::Shared(_));
+    let is_banned = routing.private.rights().snapshot().is_banned(Ban::Key(event.pubkey));
+    if is_from_store || !(is_banned || placing.client().is_some_and(Viewer::is_outsider)) {
+        return None;
+    }
 
     // A request to delete what was private still reveals its id.
-    let is_private =
-        || placing.event.kind == kinds::DELETION && placing.limit_of_request().is_some();
-    applies.then(|| {
-        let audience =
-            if is_private() { Audience::Parties } else { Audience::Local(LocalReason::NoEffect) };
-        Placement::new(audience, Vec::new())
-    })
+    let is_private = event.kind == kinds::DELETION && placing.limit_of_request().is_some();
+    let audience =
+        if is_private { Audience::Parties } else { Audience::Local(LocalReason::NoEffect) };
+    Some(Placement::new(audience, Vec::new()))
 }
 
 /// An answer reveals the event that it answers.

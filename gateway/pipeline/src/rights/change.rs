@@ -59,7 +59,7 @@ impl RightsChange {
                 Ok(rights.saved.unconfirmed.iter().cloned().map(Edit::Confirm).collect())
             }
             Self::Start => Ok(start(rights)),
-            Self::Restore(previous) => Ok(vec![restore::merge(rights, previous)]),
+            Self::Restore(previous) => Ok(restore::merge(rights, previous)),
         };
         edits.map_err(RightsError::Refused)
     }
@@ -86,6 +86,11 @@ fn grant(rights: &Snapshot, right: Right, reason: &str) -> Result<Vec<Edit>, Str
     let mut edits = Vec::new();
     if rights.saved.unconfirmed.contains(&right) {
         edits.push(Edit::Confirm(right.clone()));
+
+        // A confirmed right of the configuration must still end when it is removed there.
+        if !is_new && !is_banned {
+            return Ok(edits);
+        }
     }
 
     // `allow` lifts a ban, and replaces the reason of an earlier `allow`.

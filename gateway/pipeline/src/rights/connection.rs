@@ -122,6 +122,7 @@ impl Connection {
 
     /// What it has lost at its URL. A right to write does not count, because each event is checked.
     fn loss(&self, before: &Viewer, now: &Viewer) -> Option<CloseCause> {
+        let has_keys = !now.keys().is_empty();
         let (before, now) = (before.permissions(), now.permissions());
         if before.is_served && !now.is_served {
             return Some(CloseCause::NotOwner);
@@ -137,7 +138,10 @@ impl Connection {
             Resource::Topic(name) if lost_topics.any(|lost| lost == name) => {
                 Some(CloseCause::Revoked)
             }
-            Resource::Root if lost_topics.next().is_some() => Some(CloseCause::Narrowed),
+            // A disallowed site keeps its public feeds. Only a query that has already begun still finds private events.
+            Resource::Root if has_keys && lost_topics.next().is_some() => {
+                Some(CloseCause::Narrowed)
+            }
             _ if has_lost_drafts || now.identity.role != before.identity.role => {
                 Some(CloseCause::Narrowed)
             }

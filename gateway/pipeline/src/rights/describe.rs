@@ -3,7 +3,7 @@
 use super::{AccessRule, Holder, Right, RightState, Snapshot};
 
 pub const OPENED_FOR_OWNER: &str = "as an owner, it uses all private topics, also later ones, while the port \
-    for phones is open; it uploads files, and plugins and retention spare its events";
+    for phones is open and [access] lets it in; it uploads files, and plugins and retention spare its events";
 
 impl Snapshot {
     /// One line for each right of a holder.
@@ -31,7 +31,7 @@ impl Snapshot {
                 topic.quoted()
             ),
             Right::Site(topic, _) => format!(
-                "in a browser on this machine, it reads and writes {} with its history and files",
+                "in a browser on this machine, it uses {} with its history and files, as far as [access] allows",
                 topic.quoted()
             ),
             Right::TrustedSite(_) => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nostr_gateway_protocol::TopicName;
 
-use super::{AccessRule, Edit, Right, SavedRights, Snapshot};
+use super::{AccessRule, Ban, Edit, Right, SavedRights, Snapshot};
 
 /// The rights before a restore, if that data is a later state of the backup's.
 #[derive(Debug, Clone)]
@@ -15,7 +15,7 @@ pub struct PreviousRights {
 }
 
 /// `backup` has the rights of the backup, and those of the configuration.
-pub(super) fn merge(backup: &Snapshot, previous: Option<PreviousRights>) -> Edit {
+pub(super) fn merge(backup: &Snapshot, previous: Option<PreviousRights>) -> Vec<Edit> {
     let (SavedRights { granted, mut unconfirmed, .. }, doubtful) = match previous {
         Some(previous) => over_own_data(backup, previous),
         // Any right may have been removed, also in a configuration that was saved with the backup.
@@ -27,7 +27,13 @@ pub(super) fn merge(backup: &Snapshot, previous: Option<PreviousRights>) -> Edit
 
     let doubtful = doubtful.iter().filter(|right| opens_anything(backup, right));
     unconfirmed.extend(doubtful.map(Right::confirmed_as));
-    Edit::Replace { granted, unconfirmed }
+
+    // A key can have become an owner after its ban was lifted, and owners are never banned.
+    let owners = granted.keys().filter(|right| matches!(right, Right::Owner(_)));
+    let bans = owners.filter_map(Right::key).map(Ban::Key).filter(|ban| backup.is_banned(*ban));
+    let mut edits = Vec::from_iter(bans.map(Edit::Unban));
+    edits.push(Edit::Replace { granted, unconfirmed });
+    edits
 }
 
 /// Returns the rights as they were before the restore, and those that only the restore brings back.

@@ -6,7 +6,7 @@ use nostr_gateway_protocol::{Network, PublicKey, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A role with its holder, and the private topic to which it is limited.
+/// A role with its holder, and the private topic to which it is limited. Snapshots rely on the order of the roles.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     Owner(PublicKey),

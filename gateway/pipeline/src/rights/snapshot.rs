@@ -98,7 +98,10 @@ impl Snapshot {
 
     /// The keys whose events count as the gateway's own. No state changes that, or limits would remove these events.
     pub(super) fn owners(&self) -> BTreeSet<PublicKey> {
-        keys(self.all().map(|(right, _)| right).filter(|right| matches!(right, Right::Owner(_))))
+        // They sort first.
+        let is_owner = |right: &&Right| matches!(right, Right::Owner(_));
+        let granted = self.saved.granted.keys().take_while(is_owner);
+        keys(self.configured.iter().take_while(is_owner).chain(granted))
     }
 
     /// The listed keys that are not banned.
@@ -120,8 +123,9 @@ impl Snapshot {
 
     /// The people of a topic's room: those that its members have reported, and those who use it here.
     pub fn people(&self, topic: &TopicName, reported: &BTreeSet<PublicKey>) -> BTreeSet<PublicKey> {
-        let mut people =
-            keys(self.all().map(|(right, _)| right).filter(|right| right.opens(topic)));
+        let mut people = self.owners();
+        people.extend(self.guests(topic));
+        people.extend(self.readers(topic));
         people.extend(reported);
         people.retain(|key| !self.is_banned(Ban::Key(*key)));
         people

@@ -182,3 +182,17 @@ async fn a_restore_on_a_new_machine_suspends_rights_of_every_role() {
     writer.change(RightsChange::Confirm).await.unwrap();
     assert_eq!(states(), [RightState::Active; 7]);
 }
+
+#[tokio::test]
+async fn a_restore_does_not_ban_a_later_owner() {
+    let (writer, _) = start(&Arc::default(), &[]).await;
+    writer.change(ban(OWNER)).await.unwrap();
+
+    let saved = SavedRights {
+        granted: [(Right::Owner(OWNER), "".into())].into(),
+        ..SavedRights::default()
+    };
+    let previous = PreviousRights { saved, same_topics: [].into() };
+    writer.change(RightsChange::Restore(Some(previous))).await.unwrap();
+    assert!(writer.rights().snapshot().is_active(&Right::Owner(OWNER)));
+}

@@ -81,25 +81,29 @@ impl RightsWriter {
         let is_revocation = change.is_revocation();
         let edits = change.edits(&before)?;
 
-        // Applied before it is saved. Otherwise an event could be recorded as banned after the store has deleted the
-        // records of a lifted ban.
         let mut after = SavedRights::clone(&before.saved);
         edits.iter().for_each(|edit| after.apply(edit.clone()));
-        let has_changed = after != *before.saved;
-        let disconnected = if has_changed { self.replace(Arc::new(after)) } else { 0 };
+        let after = Arc::new(after);
+        let has_changed = after != before.saved;
 
-        let saved = if is_revocation {
+        // Access ends even if the disk is full.
+        if is_revocation {
+            let disconnected = self.replace(after);
+            self.announce();
             unsaved.extend(edits);
-            self.save(&mut unsaved, &[]).await.map_err(RightsError::Unsaved)
-        } else {
-            self.save(&mut unsaved, &edits).await.map_err(|error| {
-                self.replace(before.saved.clone());
-                RightsError::Store(error)
-            })
-        };
+            self.save(&mut unsaved, &[]).await.map_err(RightsError::Unsaved)?;
+            return Ok(Applied { has_changed, disconnected });
+        }
 
+        // Access begins only when it is saved. But a ban ends before, or an event could be recorded as banned after the
+        // store has deleted the records of that ban.
+        if edits.iter().any(|edit| matches!(edit, Edit::Unban(_))) {
+            self.replace(after.clone());
+        }
+        let saved = self.save(&mut unsaved, &edits).await;
+        let disconnected = self.replace(if saved.is_ok() { after } else { before.saved.clone() });
         self.announce();
-        saved.map(|()| Applied { has_changed, disconnected })
+        saved.map(|()| Applied { has_changed, disconnected }).map_err(RightsError::Store)
     }
 
     /// Saves revocations again until the store takes them. Never returns.
@@ -155,6 +159,10 @@ impl RightsWriter {
 
     fn unconfirmed_problem(&self) -> Option<Problem> {
         let snapshot = self.rights.snapshot();
+        if snapshot.saved.unconfirmed.is_empty() {
+            return None;
+        }
+
         let unconfirmed = snapshot.all().filter(|(_, state)| *state == RightState::Unconfirmed);
         let rights = Vec::from_iter(unconfirmed.map(|(right, _)| right));
         if rights.is_empty() {

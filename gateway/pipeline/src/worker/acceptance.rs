@@ -9,8 +9,8 @@ use super::{
     store_answers::{Disclosure, write_failure, written},
 };
 use crate::{
-    Audience, DiscardReason, EphemeralEvent, MAX_IN_FLIGHT, Outcome, StoreError, Target, Viewer,
-    Write, WriteOutcome, answer::Answer, budget::is_by_local_user, hiding::Effects,
+    Audience, DiscardReason, EphemeralEvent, LocalReason, MAX_IN_FLIGHT, Outcome, StoreError,
+    Target, Viewer, Write, WriteOutcome, answer::Answer, budget::is_by_local_user, hiding::Effects,
     placement::Placed, refusals::Cause,
 };
 
@@ -67,10 +67,12 @@ fn forward_or_discard(deciding: &mut PendingDecision, shared: &Shared) {
         way.origin.topic().is_some_and(|own| placed.placement.topics.contains(own));
     if !enters_own_topic {
         *forward = None;
-        if event.kind == kinds::DELETION && !matches!(way.target, Target::Found(_)) {
-            // The deletion request is stored, but not in the topic that delivered it. Record it as discarded there, or
+        if kinds::is_request(event.kind) && !matches!(way.target, Target::Found(_)) {
+            // The request is stored, but not in the topic that delivered it. Record it as discarded there, or
             // the members would offer it again and again.
-            shared.discard(event, way, DiscardReason::Refused, None);
+            let is_banned = placed.wanted.audience == Audience::Local(LocalReason::NoEffect);
+            let reason = if is_banned { DiscardReason::Banned } else { DiscardReason::Refused };
+            shared.discard(event, way, reason, None);
         }
     } else if !has_versions && let Some(forward) = forward.take() {
         forward();

@@ -67,6 +67,15 @@ pub(super) fn check(
             .map_err(read_failure)?,
         None => false,
     };
+    if let Some(viewer) = viewer
+        && obstacle.is_some()
+        && shared.moderation.bans_original_of(&event)
+    {
+        let originals = shared.writer.related(&event, &way.origin).map_err(read_failure)?.answered;
+        conceal_presence |=
+            originals.iter().any(|original| !viewer.may_read_placed(&event, original));
+    }
+
     // A client that may not read the event must get the same answer as for a new event, so all checks of a
     // new event come first.
     let obstacle = match obstacle {

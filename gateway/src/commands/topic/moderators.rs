@@ -1,6 +1,9 @@
 //! Chooses the moderators of a topic. They are settings of the shipped plugin `moderators`.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 use schemars::JsonSchema;
@@ -76,15 +79,31 @@ pub fn all_moderators(dir: &Path) -> Vec<(TopicName, PublicKey)> {
     moderators
 }
 
-/// Gives the plugins folder `to` the moderators of the folder `from`, if both have the plugin. Blocks.
-pub fn copy(from: &Path, to: &Path, data_dir: &Path) -> Result<(), CommandError> {
+/// Gives the plugins folder `to` the moderators of the folder `from`, except the `dropped` ones. Does nothing unless
+/// both have the plugin. Blocks.
+pub fn copy(
+    from: &Path,
+    to: &Path,
+    dropped: &[PublicKey],
+    data_dir: &Path,
+) -> Result<(), CommandError> {
     let (Some(source), Some(target)) = (folder(from), folder(to)) else { return Ok(()) };
-    let topics = Settings::read(&source)?.values.get(SETTING).cloned();
-    if all_moderators(from) != all_moderators(to) {
-        let mut file = SettingsFile::open(&target, data_dir)?;
-        file.set(&[SETTING], topics.as_ref())?;
-        file.save()?;
+
+    // Unreadable settings must not count as "no moderators".
+    Settings::read(&source)?;
+    let mut moderators = all_moderators(from);
+    moderators.retain(|(_, key)| !dropped.contains(key));
+    if moderators == all_moderators(to) {
+        return Ok(());
     }
+
+    let mut topics: BTreeMap<TopicName, Vec<String>> = BTreeMap::new();
+    for (topic, key) in moderators {
+        topics.entry(topic).or_default().push(key.npub());
+    }
+    let mut file = SettingsFile::open(&target, data_dir)?;
+    file.set(&[SETTING], Some(&json!(topics)))?;
+    file.save()?;
     Ok(())
 }
 
@@ -195,6 +214,11 @@ impl TopicModerators {
         let Some((folder, changed)) = tasks::blocking(change).await?? else { return Ok(false) };
         let folder = folder.file_name().map(|name| name.to_string_lossy().into_owned());
         PluginRescan { folder }.run(gateway).await?;
+
+        // A restore then knows which data has the later moderators.
+        if changed {
+            gateway.store.add_access_version().await?;
+        }
         Ok(changed)
     }
 

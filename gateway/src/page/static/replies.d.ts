@@ -71,6 +71,7 @@ declare namespace Reply {
 		already: boolean;
 		cannot_write: boolean;
 		npub: string;
+		rights?: Array<string>;
 	};
 	type Agreement = {
 		comparison: Compared | null;
@@ -349,6 +350,7 @@ declare namespace Reply {
 	type HidingChanged = {
 		already: boolean;
 		id: EventId;
+		not_stored?: boolean;
 	};
 	type Histories = {
 		lists: Array<ListHistory>;
@@ -368,6 +370,7 @@ declare namespace Reply {
 	type Joined = {
 		already: boolean;
 		chosen_moderators?: Array<PublicKey>;
+		is_served_at_root?: boolean;
 		name: TopicName;
 		suggested_moderators?: Array<PublicKey>;
 		url: string;
@@ -686,7 +689,7 @@ declare namespace Reply {
 		since: number;
 		subject: string;
 	};
-	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "size_limit_reached" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
+	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "size_limit_reached" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unsaved" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_list_missing" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
 	type PublicKey = string;
 	type PublishState = "sending" | "away" | "idle" | "slower" | "paused" | "waiting";
 	type PublishStatus = {
@@ -740,6 +743,7 @@ declare namespace Reply {
 	};
 	type Removed = {
 		npub: string;
+		rights?: Array<string>;
 		still_reads?: Array<string>;
 		timeline: boolean;
 	};
@@ -788,6 +792,7 @@ declare namespace Reply {
 		already: boolean;
 		deleted?: number | null;
 		disconnected?: number | null;
+		rights?: Array<string>;
 		was_allowed?: boolean | null;
 		was_banned?: boolean | null;
 	}) & ({
@@ -839,6 +844,7 @@ declare namespace Reply {
 		name: TopicName;
 		origin: string;
 		other_right?: string | null;
+		rights?: Array<string>;
 		room?: string | null;
 		url?: string | null;
 	};

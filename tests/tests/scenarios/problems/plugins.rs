@@ -64,6 +64,7 @@ pub async fn a_mute_list_is_fetched() -> [Ended; 1] {
 
     let mut missing =
         listed(&gateway, ProblemCode::PluginListMissing, "blocklist", "mute list").await;
+    missing.fill("KEY", &curator.public_key().to_hex());
     missing.fill("wss://RELAY", &relay.url()).run_command(&gateway).await;
     [missing.ends(&gateway).await]
 }

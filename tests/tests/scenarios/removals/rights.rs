@@ -130,7 +130,8 @@ async fn removed_members_and_configured_admins_are_not_listed_after_a_restore() 
     let others = rights(&gateway, |right| right["holder"] != gateway.endpoint).await;
     assert_eq!(others, [format!("admin {moderator}"), format!("member {}", bob.endpoint)]);
     let entry = json!({
-        "role": "member", "holder": bob.endpoint, "topic": "den", "detail": "bob", "unconfirmed": false
+        "role": "member", "holder": bob.endpoint, "topic": "den", "detail": "bob", "unconfirmed": false,
+        "state": "active", "source": null
     });
     assert!(stopped["rights"].as_array().unwrap().contains(&entry), "{stopped}");
 }

@@ -5,10 +5,12 @@ use std::{collections::BTreeSet, path::Path};
 use super::Merge;
 use crate::{
     commands::{backup::PLUGINS, topic::moderators},
+    pipeline::rights::Ban,
     plugins::package::{
         grants::{GrantedError, Grants},
         installed,
     },
+    store::restore::Aside,
     tasks,
 };
 
@@ -19,9 +21,17 @@ fn has_plugin(data_dir: &Path, id: &str) -> bool {
 impl Merge<'_> {
     /// Moderators are settings of a plugin, but like other rights they stay as they were.
     pub(super) async fn keep_moderators(&self) -> std::io::Result<()> {
+        // A moderator cannot wait for a confirmation, so one whose ban the restore undoes must be chosen again.
+        let restored = self.core.private.rights().snapshot();
+        let bans = self.read("bans", Aside::rights).unwrap_or_default().bans;
+        let unbanned = Vec::from_iter(bans.into_keys().filter_map(|ban| match ban {
+            Ban::Key(key) if !restored.is_banned(ban) => Some(key),
+            _ => None,
+        }));
+
         let (previous, data_dir) = (self.folder.join(PLUGINS), self.data_dir.to_owned());
         let copied = tasks::blocking(move || {
-            moderators::copy(&previous, &data_dir.join(PLUGINS), &data_dir)
+            moderators::copy(&previous, &data_dir.join(PLUGINS), &unbanned, &data_dir)
         });
         if let Err(failure) = copied.await? {
             tracing::warn!("cannot keep the moderators of the previous data: {}", failure.error);

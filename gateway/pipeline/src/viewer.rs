@@ -43,7 +43,7 @@ pub struct Identity {
     pub writer: Option<WriterId>,
     /// The origin of an untrusted web page on this machine. Other machines can claim any origin.
     pub site: Option<Arc<str>>,
-    /// It reads drafts and wallets only as their author. [`rights::decide`] sets this.
+    /// It reads drafts and wallets only as their author. [`rights::decide()`] sets this.
     pub is_visitor: bool,
 }
 
@@ -53,7 +53,7 @@ impl From<Role> for Identity {
     }
 }
 
-/// What a reader may do at one moment. Only [`rights::decide`] gives it keys and private topics.
+/// What a reader may do at one moment. Only [`rights::decide()`] gives it keys and private topics.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
 pub struct Viewer {
     client: Arc<Client>,

@@ -1,7 +1,7 @@
 //! Who may do what: owners, admins, listed keys, guests, readers, web sites, and the bans of keys and addresses.
 //!
 //! - A [`Snapshot`] has all of them at one moment. Its lists are private, so no caller can forget a ban.
-//! - [`decide`] turns a snapshot, a [`Client`] and its keys into a [`Viewer`](crate::Viewer). It is pure.
+//! - [`decide()`] turns a snapshot, a [`Client`] and its keys into a [`Viewer`](crate::Viewer). It is pure.
 //! - [`RightsWriter::change`] is the only way to change a right. It checks the guards, and saves.
 //! - [`Rights`] holds the current snapshot. After each change it decides again for every [`SharedViewer`], and
 //!   closes the connections that have lost something.

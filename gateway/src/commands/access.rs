@@ -70,8 +70,10 @@ impl Right {
     }
 
     fn note(&self) -> String {
-        let mut notes =
-            Vec::from_iter((self.state != RightState::Active).then(|| plain(self.state)));
+        let mut notes = Vec::new();
+        if self.state != RightState::Active {
+            notes.push(plain(self.state));
+        }
         notes.extend(self.detail.clone());
         notes.join("; ")
     }

@@ -67,6 +67,8 @@ pub(super) fn check(
             .map_err(read_failure)?,
         None => false,
     };
+
+    // The refusal of a repost would show that its private original is banned here.
     if let Some(viewer) = viewer
         && obstacle.is_some()
         && shared.moderation.bans_original_of(&event)

@@ -1,16 +1,16 @@
-//! Scenes with a wrong clock, certificate or configuration.
+//! Scenes with a wrong clock, certificate, address or configuration.
 
-use std::{process::Command, time::Duration};
+use std::{process::Command, sync::Arc, time::Duration};
 
 use nostr_gateway::pipeline::problems::ProblemCode;
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, RawClient, WebServer, events, http, tls::Certificate,
+    Gateway, GatewayBuilder, Network, RawClient, WebServer, events, http, tls::Certificate,
 };
 use nostr_sdk::Keys;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::json;
 
-use super::support::{Clock, Ended, HOUR_S, codes, listed, run};
+use super::support::{Clock, Ended, HOUR_S, codes, listed, listed_as_serious, run};
 use crate::{
     GATEWAY,
     common::sharing::npub,
@@ -82,6 +82,25 @@ pub async fn a_tunnel_gets_its_own_port() -> [Ended; 1] {
     let url = format!("ws://{}", url.trim_start_matches("ws://"));
     RawClient::try_connect_with(&url, &visitor).await.unwrap();
     [tunnel.ends(&gateway).await]
+}
+
+pub async fn a_missing_address_appears() -> [Ended; 1] {
+    let network = Network::create();
+    let (host, late) = (Arc::new(network.add("a", 1, 1)), network.host(2));
+    let listen = format!("['{}:4869', '{late}:4869']", host.address());
+    let builder = GatewayBuilder::new(GATEWAY, "A").namespace(Arc::clone(&host));
+    let gateway = builder.set("relay", "listen", &listen).start().await;
+
+    let mut missing = listed_as_serious(&gateway, ProblemCode::AddressMissing).await;
+    assert!(run(&gateway, "problem list").await.contains(&format!("{late}:4869")));
+    missing.run_command(&gateway).await;
+
+    let mut add = host.command("ip".as_ref());
+    add.args(["addr", "add", &format!("{late}/24"), "dev", "eth0"]);
+    assert!(add.status().unwrap().success());
+    let ended = missing.ends(&gateway).await;
+    RawClient::connect(&format!("ws://{late}:4869")).await;
+    [ended]
 }
 
 pub async fn friends_get_private_drafts() -> [Ended; 1] {

@@ -34,6 +34,8 @@ table! {
     storage::a_damaged_database_is_repaired => DatabaseDamaged;
     storage::a_size_limit_is_raised => SizeLimitReached;
     storage::a_size_limit_is_accepted => SizeLimitReached;
+    storage::a_tiny_size_limit_removes_nothing => SizeLimitTooSmall;
+    storage::the_files_of_the_secrets_are_put_back => SecretsUnreadable, SecretsUnreadable;
     #[ignore = "needs root"]
     storage::a_filling_disk_is_freed => DiskLow, DiskFull;
     #[ignore = "needs strace"]
@@ -45,6 +47,8 @@ table! {
     machine::a_tunnel_gets_its_own_port => TunnelDetected;
     machine::friends_get_private_drafts => DraftsShared;
     machine::a_configuration_is_corrected_and_applied => ConfigInvalid, RestartNeeded;
+    #[ignore = "needs root, ip and nft"]
+    machine::a_missing_address_appears => AddressMissing;
     quiet::an_offline_machine_has_one_line => Offline;
 
     #[ignore = "needs faketime"]

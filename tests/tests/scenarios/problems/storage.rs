@@ -14,7 +14,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use super::support::{Ended, MINUTE, listed, publish};
+use super::support::{Ended, MINUTE, listed, listed_as_serious, publish};
 use crate::{GATEWAY, common::plugin_host::note};
 
 pub async fn a_damaged_database_is_repaired() -> [Ended; 1] {
@@ -104,6 +104,46 @@ pub async fn a_size_limit_is_accepted() -> [Ended; 1] {
     }
     listed(&gateway, ProblemCode::SizeLimitReached, "", "events of owners").await;
     [ended]
+}
+
+pub async fn a_tiny_size_limit_removes_nothing() -> [Ended; 1] {
+    let mut gateway = with_size_limit().start().await;
+    let old = events::event(&Keys::generate(), 1, "old", &[], events::now() - 5 * 86_400);
+    RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&old).await;
+    gateway.interrupt().await;
+    let mut gateway =
+        gateway.restart_with(|builder| builder.set("storage", "max_bytes", "500")).await;
+
+    let mut tiny = listed_as_serious(&gateway, ProblemCode::SizeLimitTooSmall).await;
+    let new = events::note(&Keys::generate(), "new");
+    publish(&gateway, &new).await;
+
+    tiny.fill("BYTES", "500MB").run_command(&gateway).await;
+    gateway.interrupt().await;
+    let gateway =
+        gateway.restart_with(|builder| builder.set("storage", "max_bytes", "500000000")).await;
+    RawClient::connect(&gateway.url()).await.assert_stored(&events::ids([&old, &new])).await;
+    [tiny.ends(&gateway).await]
+}
+
+pub async fn the_files_of_the_secrets_are_put_back() -> [Ended; 2] {
+    tokio::join!(remove_and_put_back("secrets.key"), remove_and_put_back("secrets.age")).into()
+}
+
+async fn remove_and_put_back(name: &str) -> Ended {
+    let mut gateway = GatewayBuilder::new(GATEWAY, name).start().await;
+    let (file, aside) = (gateway.data_dir().join(name), gateway.config_file().with_file_name(name));
+    fs::rename(&file, &aside).unwrap();
+
+    let mut unreadable = listed_as_serious(&gateway, ProblemCode::SecretsUnreadable).await;
+    unreadable.run_command(&gateway).await;
+    fs::rename(&aside, &file).unwrap();
+    let ended = unreadable.ends(&gateway).await;
+
+    let endpoint = gateway.endpoint.clone();
+    gateway.interrupt().await;
+    assert_eq!(gateway.restart().await.endpoint, endpoint);
+    ended
 }
 
 /// A file system of 64 MiB in memory.

@@ -50,6 +50,15 @@ pub async fn listed(gateway: &Gateway, code: ProblemCode, subject: &str, words: 
     Listed { problem, was_command_run: false }
 }
 
+/// Waits for a problem with any subject, which must be serious.
+pub async fn listed_as_serious(gateway: &Gateway, code: ProblemCode) -> Listed {
+    let what = format!("{} is listed", code.name());
+    let problem =
+        watch(gateway, &what, |all| all.iter().find(|one| one.code == code).cloned()).await;
+    assert!(problem.is_serious() && !problem.remedy.is_empty(), "{problem:?}");
+    Listed { problem, was_command_run: false }
+}
+
 /// A problem that the gateway has listed.
 pub struct Listed {
     pub problem: Problem,

@@ -1,0 +1,307 @@
+//! Tests the preview of commands that destroy or publish: on the command line, the control socket and the page.
+
+use std::{fs, net::UdpSocket};
+
+use nostr_gateway_tests::{
+    Gateway, RawClient, ScriptedRelay, events, http, poll_until,
+    scripted::{OnEvent, Script},
+};
+use nostr_sdk::Keys;
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::UnixStream,
+};
+
+use super::{
+    TIMEOUT, Table, builder, contents, publish, run, stdout, wait_for_problem, write_events,
+};
+
+/// The events that a command touches: all, those of owners, and private ones.
+type Counts = [u64; 3];
+
+fn counts_json([count, of_owners, private]: Counts) -> Value {
+    json!({ "count": count, "of_owners": of_owners, "private": private })
+}
+
+/// Reads the state that a dry run must not change.
+async fn snapshot(gateway: &Gateway) -> Value {
+    let status = gateway.status().await;
+    let topics = status["topics"].as_array().unwrap().iter().map(|topic| &topic["name"]);
+    json!({
+        "events": stdout(gateway, "export").await,
+        "config": fs::read_to_string(gateway.config_file()).unwrap(),
+        "audit": fs::read_to_string(gateway.data_dir().join("audit.jsonl")).unwrap_or_default(),
+        "topics": Vec::from_iter(topics),
+    })
+}
+
+/// Runs a command as a dry run in both formats, and then for real. Checks the counts, if the row has any.
+async fn check_preview(table: &mut Table, gateway: &Gateway, line: &str, counts: Option<Counts>) {
+    let before = snapshot(gateway).await;
+    let text = run(gateway, &format!("{line} --dry-run")).await;
+    let json = run(gateway, &format!("{line} --dry-run --json")).await;
+    table.equal(line, &snapshot(gateway).await, &before);
+
+    let real = run(gateway, line).await;
+    table.exits(&format!("for real: {line}"), &real, 0, &[]);
+    table.check(line, snapshot(gateway).await != before, "a change without --dry-run", &real);
+
+    table.exits(line, &text, 0, &[]);
+    if text.code != Some(0) {
+        return;
+    }
+
+    let preview: Value = serde_json::from_str(&json.stdout).unwrap_or_default();
+    let action = preview["action"].as_str().unwrap_or_default();
+    let has_counts = |events: &Value| {
+        ["count", "of_owners", "private"].iter().all(|field| events[field].is_u64())
+    };
+    let is_preview = !action.is_empty()
+        && preview.get("events").is_some_and(|events| events.is_null() || has_counts(events))
+        && preview["notes"].as_array().is_some_and(|notes| notes.iter().all(Value::is_string));
+    table.check(line, is_preview, "action, events and notes", &json);
+    table.succeeds_quietly(line, &json);
+
+    let mut fragments = vec![action.to_lowercase()];
+    if let Some(counts) = counts {
+        table.equal(line, &preview["events"], &counts_json(counts));
+        let named = counts.into_iter().zip(["event", "of owners", "private"]);
+        fragments.extend(named.filter(|(n, _)| *n > 0).map(|(n, name)| format!("{n} {name}")));
+    }
+    let fragments = Vec::from_iter(fragments.iter().map(String::as_str));
+    table.contains(
+        &format!("stdout of the dry run: {line}"),
+        &text.stdout.to_lowercase(),
+        &fragments,
+    );
+    table.contains(&format!("stderr: {line}"), &real.stderr.to_lowercase(), &fragments);
+}
+
+async fn check_previews(gateway: &Gateway, rows: &[(&str, Option<Counts>)]) {
+    let mut table = Table::default();
+    for &(line, counts) in rows {
+        check_preview(&mut table, gateway, line, counts).await;
+    }
+    table.finish();
+}
+
+/// Starts a gateway where an author has 3 notes in `town`, and 2 in the private topic `den`.
+async fn with_notes(author: &Keys) -> Gateway {
+    let gateway = builder().set("inbox", "direct", "true").start().await;
+    stdout(&gateway, "topic create den --private").await;
+
+    publish(&gateway, "town", &["a", "b", "c"].map(|text| events::note(author, text))).await;
+    publish(&gateway, "den", &["d", "e"].map(|text| events::note(author, text))).await;
+    gateway
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_for_events_and_owners_have_a_preview() {
+    let (author, owner) = (Keys::generate(), Keys::generate());
+    let (gateway, key) = (with_notes(&author).await, owner.public_key());
+    let relay = ScriptedRelay::with_events(Script::default(), &[events::note(&owner, "far")]).await;
+    let address = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    stdout(&gateway, &format!("inbox on {key} --address {address}")).await;
+
+    let (private, hidden) = ([events::note(&owner, "private")], [events::note(&author, "hidden")]);
+    publish(&gateway, "den", &private).await;
+    publish(&gateway, "town", &hidden).await;
+    stdout(&gateway, &format!("hide {}", hidden[0].id)).await;
+    write_events(&gateway, "new.jsonl", &[&owner, &author].map(|keys| events::note(keys, "new")));
+
+    let rows: &[(&str, _)] = &[
+        (&format!("share {} --topic town", private[0].id), Some([1, 1, 1])),
+        (&format!("unhide {}", hidden[0].id), Some([1, 0, 0])),
+        (&format!("ban --event {}", hidden[0].id), Some([1, 0, 0])),
+        (&format!("ban {}", author.public_key()), Some([5, 0, 2])),
+        (&format!("allow {}", author.public_key()), None),
+        ("import new.jsonl --topic town", None),
+        (&format!("inbox off {key}"), None),
+        (&format!("owner remove {key}"), None),
+        (&format!("owner bring {key} {} --topic town", relay.url()), None),
+    ];
+    check_previews(&gateway, rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_for_topics_have_a_preview() {
+    let keys = Keys::generate();
+    let (mut gateway, mut member) = tokio::join!(with_notes(&keys), builder().start());
+    let relay = ScriptedRelay::start(Script::default()).await;
+    let invite = stdout(&gateway, "topic invite den --for bob").await;
+    stdout(&member, &format!("topic join {invite}")).await;
+    poll_until("the member has the private notes", TIMEOUT, async || {
+        (contents(&member, "export").await.len() == 2).then_some(())
+    })
+    .await;
+    member.interrupt().await;
+
+    // A restore on a new machine pauses the topic until `topic confirm`.
+    stdout(&gateway, "backup saved --with-key").await;
+    gateway.interrupt().await;
+    let (moved, backup) = (builder(), gateway.config_file().with_file_name("saved"));
+    moved.command(&["restore", backup.to_str().unwrap()]).await.assert_success();
+    let gateway = moved.start().await;
+    wait_for_problem(&gateway, "topic_paused").await;
+
+    let rows = [
+        "topic confirm den",
+        "topic invite den",
+        &format!("topic allow den {}", Keys::generate().public_key()),
+        "topic remove den bob",
+        "topic rotate den",
+        &format!("topic mailbox den {}", relay.url()),
+        "topic leave den --forget-admin-key",
+    ];
+    check_previews(&gateway, &rows.map(|line| (line, None))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_for_streams_and_settings_have_a_preview() {
+    let owner = Keys::generate();
+    let (gateway, relay) =
+        (with_notes(&owner).await, ScriptedRelay::start(Script::default()).await);
+    gateway.add_owner(&owner).await;
+    let mut table = Table::default();
+
+    let add = format!("upstream add {} --name news --direction up --history all", relay.url());
+    check_preview(&mut table, &gateway, &format!("{add} --topic town"), Some([3, 3, 0])).await;
+
+    stdout(&gateway, "upstream pause news").await;
+    for line in [
+        "upstream resume news",
+        "config set storage.max_bytes 500000000",
+        "config unset storage.max_bytes",
+    ] {
+        check_preview(&mut table, &gateway, line, None).await;
+    }
+    table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_for_reviews_and_plugins_have_a_preview() {
+    let builder = builder();
+    let folder = builder.plugin_folder("ask");
+    let plugin = include_bytes!("../../../../plugins/fixtures-store/fixtures-store.wasm");
+    let manifest = "id = 'ask'\nversion = '1.0.0'\nworld = 'event-filter'\nfile = 'ask.wasm'\n\
+                    capabilities = ['log', 'kv', 'lookup']";
+    fs::write(folder.join("ask.wasm"), plugin).unwrap();
+    fs::write(folder.join("plugin.toml"), manifest).unwrap();
+    fs::write(builder.data_dir().join("grants.toml"), "[ask]\ngrant = ['kv', 'lookup']\n").unwrap();
+    let gateway = builder.start().await;
+
+    let notes = ["hold a", "hold b", "hold c"].map(|text| events::note(&Keys::generate(), text));
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+    for note in &notes {
+        assert!(client.publish(note).await.1.contains("held for review"));
+    }
+
+    let rows: &[(&str, _)] = &[
+        (&format!("review approve {} {}", notes[0].id, notes[1].id), Some([2, 0, 0])),
+        (&format!("review reject {}", notes[2].id), Some([1, 0, 0])),
+        ("plugin remove ask", None),
+    ];
+    check_previews(&gateway, rows).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_for_problems_have_a_preview() {
+    let (owner, relay) = (Keys::generate(), ScriptedRelay::start(Script::default()).await);
+    relay.change(|script| script.event = OnEvent::Refuse("invalid: not today".to_owned()));
+    let builder = builder()
+        .set("relay", "owners", &format!("['{}']", owner.public_key()))
+        .set("outbox", "enabled", "true")
+        .set("outbox", "allow_private_relays", "true");
+    let gateway = builder.start().await;
+    let list = events::event(&owner, 10_002, "", &[&["r", &relay.url()]], events::now());
+    RawClient::connect(&gateway.url()).await.publish_accepted(&list).await;
+
+    let mut table = Table::default();
+    wait_for_problem(&gateway, "delivery_failed").await;
+    check_preview(&mut table, &gateway, "problem dismiss delivery_failed", None).await;
+
+    RawClient::connect(&gateway.url()).await.publish_accepted(&events::note(&owner, "a")).await;
+    wait_for_problem(&gateway, "delivery_failed").await;
+    check_preview(&mut table, &gateway, "problem retry delivery_failed", None).await;
+    table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_preview_of_a_size_limit_estimates_the_removed_events() {
+    let (gateway, keys) =
+        (builder().set("storage", "search", "false").start().await, Keys::generate());
+    let notes = (0..40).map(|n| events::note(&keys, &format!("{n} {}", "x".repeat(100_000))));
+    publish(&gateway, "town", &Vec::from_iter(notes)).await;
+
+    // The notes take 4 MB.
+    for (limit, expected) in [(500_000_000, 0..=0), (2_000_000, 15..=39), (500, 0..=0)] {
+        let line = format!("config set storage.max_bytes {limit} --dry-run --json");
+        let preview = run(&gateway, &line).await.json();
+        let count = preview["events"]["count"].as_u64().unwrap_or(0);
+        assert!(expected.contains(&count), "{line}: {preview}");
+    }
+    assert_eq!(stdout(&gateway, "scan {} --count").await, "40");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_control_socket_previews_a_request() {
+    let author = Keys::generate();
+    let gateway = with_notes(&author).await;
+    let before = snapshot(&gateway).await;
+
+    for request in [
+        json!({ "command": "ban", "key": author.public_key() }),
+        json!({ "command": "delete", "filter": "{}" }),
+    ] {
+        let body = json!({ "command": "preview", "request": request }).to_string();
+        let post =
+            format!("POST /control HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let mut socket = UnixStream::connect(gateway.control_socket()).await.unwrap();
+        socket.write_all(post.as_bytes()).await.unwrap();
+        let mut reply = String::new();
+        tokio::time::timeout(TIMEOUT, socket.read_to_string(&mut reply)).await.unwrap().unwrap();
+
+        let preview: Value = serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap();
+        assert_eq!(preview["events"], counts_json([5, 0, 2]), "{request}: {preview}");
+    }
+    assert_eq!(snapshot(&gateway).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_previews_only_commands_that_it_may_run() {
+    let author = Keys::generate();
+    let gateway = with_notes(&author).await;
+    let post = async |path: &str, headers: &[(&str, &str)], body: &Value| {
+        http::with_body(&gateway.relay, "POST", path, headers, &body.to_string()).await
+    };
+    let preview_of = |request: &Value| json!({ "command": "preview", "request": request });
+
+    let origin = format!("http://{}", gateway.relay);
+    let opened = run(&gateway, "open --json").await.json();
+    let (_, token) = opened["link"].as_str().unwrap().split_once("#token=").unwrap();
+    let signed_in = post("/page/sign-in", &[("Origin", &origin)], &json!({ "text": token })).await;
+    let (cookie, _) = signed_in.header("set-cookie").unwrap().split_once(';').unwrap();
+    let reply: Value = serde_json::from_str(&signed_in.body).unwrap();
+    let key = reply["key"].as_str().unwrap();
+    let session = [("Origin", origin.as_str()), ("Cookie", cookie), ("X-Session-Key", key)];
+
+    let ban = json!({ "command": "ban", "key": author.public_key() });
+    let delete = preview_of(&json!({ "command": "delete", "filter": "{}" }));
+    let mut table = Table::default();
+    for (row, headers, body) in
+        [("without a session", &session[..1], &preview_of(&ban)), ("delete", &session[..], &delete)]
+    {
+        table.equal(row, post("/page/command", headers, body).await.status, 403);
+    }
+    let nested = post("/page/command", &session, &preview_of(&delete)).await;
+    table.check("nested preview", (400..500).contains(&nested.status), "a refusal", &nested);
+
+    let response = post("/page/command", &session, &preview_of(&ban)).await;
+    let preview: Value = serde_json::from_str(&response.body).unwrap_or_default();
+    table.check("ban", preview["events"] == counts_json([5, 0, 2]), "the counts", &response);
+    assert_eq!(contents(&gateway, "export").await.len(), 5);
+
+    assert_eq!(post("/page/command", &session, &ban).await.status, 200);
+    table.finish();
+}

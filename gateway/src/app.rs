@@ -14,8 +14,8 @@ mod start;
 
 use std::{io::Write as _, sync::Arc, time::Duration};
 
-pub use gateway_core::GatewayCore;
 pub(crate) use gateway_core::client_options;
+pub use gateway_core::{Activity, GatewayCore};
 pub use offline::Offline;
 pub use phone::{Phone, PhoneState};
 pub use reload::{Reload, ReloadState, Reloaded};

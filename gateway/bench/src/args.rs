@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
+use nostr_gateway_protocol::input;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Scenario {
@@ -98,7 +99,8 @@ pub struct BenchArgs {
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
-    match text.parse::<f64>() {
+    let with_unit = |_| input::duration(text).map(|duration| duration.as_secs_f64());
+    match text.parse::<f64>().or_else(with_unit) {
         Ok(seconds) if (0.1..=86_400.0).contains(&seconds) => Ok(seconds),
         _ => Err("must be 0.1 to 86400 seconds".to_owned()),
     }

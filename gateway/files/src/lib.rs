@@ -15,6 +15,7 @@ mod catalog;
 pub mod config;
 mod disk;
 mod fetch;
+mod lost;
 mod maintenance;
 mod problems;
 mod rule;
@@ -34,6 +35,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_sys::tasks;
 use tokio::sync::{Mutex, Notify};
 
+pub use lost::count_lost;
 pub use status::{Copies, MissingFiles, TopicFiles, Usage};
 pub use wanted::Obstacle;
 

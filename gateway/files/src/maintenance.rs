@@ -76,7 +76,10 @@ impl Files {
     }
 
     /// The same, after looking at all files again. This also finds those that were deleted by hand.
-    pub(crate) async fn settle_all(&self) -> Result<(), FileError> {
+    ///
+    /// # Errors
+    /// When the store or the folder cannot be read.
+    pub async fn settle_all(&self) -> Result<(), FileError> {
         let mut work = self.maintenance.lock().await;
         work.applied = None;
         self.settle_locked(&mut work).await

@@ -169,7 +169,10 @@ impl Files {
             let is_of_other_topic =
                 !place.has_entered && entry.verdict.places.iter().any(|other| other.has_entered);
             let is_asked_for = entry.reason() != Reason::Copy || matches!(scope, MemberScope::All);
-            if entry.size.is_some() && is_asked_for && !is_of_other_topic {
+            // An own file that is gone here is safe only if a member has it.
+            let is_lost =
+                place.has_entered && entry.reason().is_own() && matches!(scope, MemberScope::All);
+            if (entry.size.is_some() || is_lost) && is_asked_for && !is_of_other_topic {
                 files.push(Local::of(hash, entry));
             }
         }

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use nostr_gateway_pipeline::{
     section,
-    settings::{CENTURY_S, MAX_BYTES, checks},
+    settings::{CENTURY_S, MAX_BYTES, Unit, checks},
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ section! {
         ca_file: PathBuf = PathBuf::new(), Text(checks::any);
         /// Seconds without a packet after which a connection to another gateway ends. The lower value of
         /// its two sides applies.
-        idle_timeout_s: u32 = 20, Number(5, 300);
+        idle_timeout_s: u32 = 20, Amount(Unit::Seconds, 5, 300);
     }
 }
 
@@ -75,9 +75,9 @@ section! {
     SyncConfig ["sync"] {
         /// Seconds between two periodic synchronizations of a topic. Each goes to one neighbor in turn and
         /// covers the events of the last hour; one per hour covers all events.
-        interval_s: u64 = 60, Number(1, 86_400);
+        interval_s: u64 = 60, Amount(Unit::Seconds, 1, 86_400);
         /// Bytes of events per minute exchanged with one other gateway, for each direction.
-        max_bytes_per_minute: u64 = 268_435_456, Number(1_048_576, MAX_BYTES);
+        max_bytes_per_minute: u64 = 268_435_456, Amount(Unit::Bytes, 1_048_576, MAX_BYTES);
         /// Ask neighbors for deletions, new versions and the events that local clients miss. Also ask them, and further
         /// members, for the events of followed authors. Both learn your owners and their follows. Neighbors also learn
         /// what your clients look up.
@@ -88,7 +88,7 @@ section! {
         /// Seconds for which the admin's signature on a private topic's members is valid; 0 for ever. After
         /// that, events are sent only while two other members confirm it. Unless this is set, topics that
         /// were joined with version 0.2.0 or earlier have three days.
-        max_roster_age_s: u64 = 2_592_000, Number(0, CENTURY_S);
+        max_roster_age_s: u64 = 2_592_000, Amount(Unit::Seconds, 0, CENTURY_S);
     }
 }
 
@@ -120,12 +120,12 @@ section! {
         /// Retries after a failed DHT operation.
         retries: u32 = 3, Number(0, 10);
         /// Maximum random delay before retries and discovery rounds, in milliseconds.
-        jitter_ms: u64 = 500, Number(0, 60_000);
+        jitter_ms: u64 = 500, Amount(Unit::Milliseconds, 0, 60_000);
         /// Timeout of a DHT operation or an attempt to join, in milliseconds.
-        timeout_ms: u64 = 5_000, Number(1, 120_000);
+        timeout_ms: u64 = 5_000, Amount(Unit::Milliseconds, 1, 120_000);
         /// Maximum seconds between two DHT records of this gateway. While it searches for neighbors it publishes one
         /// every minute, and after five minutes without any, one every hour.
-        republish_s: u64 = 900, Number(1, 86_400);
+        republish_s: u64 = 900, Amount(Unit::Seconds, 1, 86_400);
     }
 }
 

@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     section,
-    settings::{CENTURY_S, checks},
+    settings::{CENTURY_S, Unit, checks},
 };
 
 section! {
     /// Limits for all events, from any source.
     LimitsConfig ["limits"] {
         /// Largest event, in bytes of JSON. Events of owners may be three times as large.
-        max_event_bytes: usize = 524_288, Number(256, MAX_EVENT_BYTES as i128);
+        max_event_bytes: usize = 524_288, Amount(Unit::Bytes, 256, MAX_EVENT_BYTES as i128);
         /// Tags per event. Events of owners may have twice as many.
         max_event_tags: usize = 10_000, Number(1, 100_000);
         /// How far `created_at` may be in the future, in seconds.
-        max_future_s: u64 = 900, Number(0, CENTURY_S);
+        max_future_s: u64 = 900, Amount(Unit::Seconds, 0, CENTURY_S);
         /// How far `created_at` may be in the past, in seconds; 0 is unlimited.
-        max_past_s: u64 = 0, Number(0, CENTURY_S);
+        max_past_s: u64 = 0, Amount(Unit::Seconds, 0, CENTURY_S);
         /// Proof of work that clients' events must have (NIP-13), in bits; 0 for none. Events from topics
         /// and upstream relays are exempt.
         min_pow: u32 = 0, Number(0, 256);
@@ -61,7 +61,7 @@ section! {
         /// not joined this way until the next start.
         join_on_visit: usize = 0, Number(0, 100);
         /// Seconds without a client at its URL after which a topic that `join_on_visit` joined is left.
-        visit_idle_s: u64 = 3_600, Number(1, 2_592_000);
+        visit_idle_s: u64 = 3_600, Amount(Unit::Seconds, 1, 2_592_000);
         /// Joined public topics that other gateways see with `topic discover`.
         listed: Vec<TopicName> = Vec::new(), Texts(checks::topic);
     }
@@ -93,7 +93,7 @@ section! {
         /// Public keys, as 64 hex digits or `npub1...`, whose clients may use the topic after
         /// authenticating (NIP-42).
         #[serde(default)]
-        readers: Vec<PublicKey>, Texts(checks::public_key);
+        readers: Vec<PublicKey>, PublicKeys;
         /// The topic's gateways serve one relay: all their clients can use the topic, and they exchange
         /// direct messages, too.
         #[serde(default)]
@@ -112,7 +112,7 @@ section! {
     /// apply. Changes take effect without a restart. Only routes to a new `[[private_topic]]` need a restart,
     /// because their events would be public until then.
     RouteConfig [["route"]] {
-        /// A NIP-01 filter.
+        /// A NIP-01 filter. `search` selects the events whose content has all these words.
         filter: Filter, Filter;
         /// At least one topic in `topics.join` or `[[private_topic]]`.
         topics: Vec<TopicName>, Texts(checks::topic);

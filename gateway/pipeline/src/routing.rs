@@ -51,7 +51,7 @@ impl Routing {
     pub fn route(&self, event: &Event, now: u64) -> Vec<TopicName> {
         let routes = self.routes.load();
         let by_rule =
-            routes.rules.iter().filter(|(filter, _)| filter.matches(event)).flat_map(|(_, to)| to);
+            routes.rules.iter().filter(|(filter, _)| filter.selects(event)).flat_map(|(_, to)| to);
         let mut topics = self.joined_among(by_rule);
         if kinds::barred_from_public_topics(event, now).is_some() {
             topics.retain(|topic| self.private.contains(topic));
@@ -84,7 +84,7 @@ impl Routing {
         kinds::personal_kind(event).is_some_and(|kind| {
             !self.routes.load().rules.iter().any(|(filter, _)| {
                 filter.kinds.as_ref().is_some_and(|listed| listed.contains(&kind))
-                    && (event.kind == kinds::DELETION || filter.matches(event))
+                    && (event.kind == kinds::DELETION || filter.selects(event))
             })
         })
     }
@@ -94,9 +94,14 @@ impl Routing {
         !self.routes.load().default.is_empty()
     }
 
+    /// The topics that an ordinary note goes to.
+    pub fn defaults(&self) -> Vec<TopicName> {
+        self.routes.load().default.clone()
+    }
+
     /// The public topics that an ordinary note goes to.
     pub fn public_defaults(&self) -> Vec<TopicName> {
-        let mut topics = self.routes.load().default.to_vec();
+        let mut topics = self.defaults();
         topics.retain(|topic| !self.private.contains(topic));
         topics
     }

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use nostr_gateway_pipeline::{section, settings::checks};
+use nostr_gateway_pipeline::{
+    section,
+    settings::{Unit, checks},
+};
 
 /// The default of `quarantine_after`.
 pub(crate) const ONLY_WHEN_SLOW: u32 = 1_000_000;
@@ -16,8 +19,8 @@ section! {
         /// seconds, then with delays growing to 10 minutes. With the default, ten slow failures are enough.
         quarantine_after: u32 = ONLY_WHEN_SLOW, Number(0, 1_000_000);
         /// Seconds between two calls of the plugins that rotate the secrets of private topics.
-        rotation_check_s: u64 = 60, Number(1, 86_400);
+        rotation_check_s: u64 = 60, Amount(Unit::Seconds, 1, 86_400);
         /// Time limit for all plugins together per event, in milliseconds.
-        budget_ms: u64 = 100, Number(1, 60_000);
+        budget_ms: u64 = 100, Amount(Unit::Milliseconds, 1, 60_000);
     }
 }

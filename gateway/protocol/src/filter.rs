@@ -76,6 +76,12 @@ impl Filter {
             && self.tags.iter().all(|(letter, values)| has_tag(event, *letter, values))
     }
 
+    /// Whether the event satisfies all conditions, with `search` applied to its content.
+    pub fn selects(&self, event: &Event) -> bool {
+        self.matches(event)
+            && self.search.as_ref().is_none_or(|search| search.is_in(&event.content))
+    }
+
     /// The search, unless it has no conditions because it consists of unsupported extensions (NIP-50).
     pub fn words(&self) -> Option<&Search> {
         self.search.as_ref().filter(|search| search.is_condition())

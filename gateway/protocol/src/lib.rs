@@ -36,6 +36,7 @@ pub mod hints;
 pub mod hyperloglog;
 pub mod id_set;
 pub mod inbox;
+pub mod input;
 mod json_schema;
 pub mod kinds;
 pub mod limits;

@@ -1,5 +1,7 @@
 //! The search query of a filter (NIP-50): required words, "phrases" and -excluded words.
 
+use std::hash::{Hash, Hasher};
+
 use super::search_words;
 
 /// Maximum length of a search, in characters.
@@ -10,10 +12,25 @@ pub const MAX_TERMS: usize = 16;
 const MIN_PREFIX: usize = 3;
 
 /// A parsed search, with its original text.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Eq)]
 pub struct Search {
     text: String,
     terms: Vec<Term>,
+    /// The text was longer than [`MAX_CHARS`].
+    is_cut: bool,
+}
+
+/// A search equals the one that is parsed from its text, which is not cut any more.
+impl PartialEq for Search {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text && self.terms == other.terms
+    }
+}
+
+impl Hash for Search {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text.hash(state);
+    }
 }
 
 /// A condition of a search. An event must satisfy all of them.
@@ -36,7 +53,8 @@ impl Search {
     /// When it only excludes words.
     pub fn parse(text: impl Into<String>) -> Result<Self, String> {
         let mut text = text.into();
-        if let Some((end, next)) = text.char_indices().nth(MAX_CHARS) {
+        let excess = text.char_indices().nth(MAX_CHARS);
+        if let Some((end, next)) = excess {
             // Half a word would match nothing.
             let space = text[..end + next.len_utf8()].rfind(char::is_whitespace);
             text.truncate(space.filter(|at| !text[..*at].trim().is_empty()).unwrap_or(end));
@@ -46,7 +64,7 @@ impl Search {
         if !terms.is_empty() && terms.iter().all(|term| term.excluded) {
             return Err("needs at least one word that is not excluded".to_owned());
         }
-        Ok(Self { text, terms })
+        Ok(Self { text, terms, is_cut: excess.is_some() })
     }
 
     /// Treats the last word as if it ended with `*`, unless it is quoted or excluded.
@@ -77,6 +95,25 @@ impl Search {
     pub fn is_condition(&self) -> bool {
         !self.terms.is_empty()
     }
+
+    /// Whether its terms have all of its text. If not, the index finds more than was asked for.
+    pub fn is_whole(&self) -> bool {
+        let mut words = self.text.split(|c: char| !c.is_ascii_alphanumeric());
+        self.is_condition()
+            && !self.is_cut
+            && pieces(&self.text).count() == self.terms.len()
+            && words.all(|word| word.len() <= search_words::MAX_WORD)
+    }
+
+    /// Whether a text satisfies the search, without the index. Every part must occur as it is written, apart from
+    /// case, so that none is ignored.
+    pub fn is_in(&self, text: &str) -> bool {
+        let text = text.to_lowercase();
+        let mut all = pieces(&self.text).peekable();
+        !self.is_cut
+            && all.peek().is_some()
+            && all.all(|piece| piece.is_in(&text) != piece.excluded)
+    }
 }
 
 /// A word, or a phrase in quotation marks.
@@ -85,6 +122,23 @@ struct Piece<'t> {
     text: &'t str,
     excluded: bool,
     quoted: bool,
+}
+
+impl Piece<'_> {
+    /// Whether it occurs in a text in lower case, and not only inside a word.
+    fn is_in(self, text: &str) -> bool {
+        let prefix = self.text.strip_suffix('*').filter(|_| !self.quoted);
+        let wanted = prefix.unwrap_or(self.text).to_lowercase();
+
+        // Scripts without spaces have no case either.
+        let continues_word = |c: char| c.is_lowercase() || c.is_numeric();
+        !wanted.is_empty()
+            && text.match_indices(&wanted).any(|(at, _)| {
+                let (before, after) = (&text[..at], &text[at + wanted.len()..]);
+                !before.ends_with(continues_word)
+                    && (prefix.is_some() || !after.starts_with(continues_word))
+            })
+    }
 }
 
 fn pieces(text: &str) -> impl Iterator<Item = Piece<'_>> {

@@ -17,7 +17,7 @@ use icu_properties::{
 pub(crate) const GAP: &str = "\u{E000}";
 
 /// Maximum length of a word of ASCII letters and digits. Longer ones are keys, ids or encoded data.
-const MAX_WORD: usize = 32;
+pub(crate) const MAX_WORD: usize = 32;
 
 /// Appends the words of a text.
 pub fn append_words(text: &str, out: &mut String) {

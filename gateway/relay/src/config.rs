@@ -3,7 +3,11 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 pub use nostr_gateway_pipeline::rights::{AccessConfig, AccessRule};
-use nostr_gateway_pipeline::{section, settings::checks, viewer::ClientHeaders};
+use nostr_gateway_pipeline::{
+    section,
+    settings::{Unit, checks},
+    viewer::ClientHeaders,
+};
 use nostr_gateway_protocol::{Network, PublicKey};
 use serde::{Deserialize, Serialize};
 
@@ -38,11 +42,11 @@ section! {
         trusted_proxies: Vec<Network> = Vec::new(), Texts(checks::network);
         /// Public keys, as 64 hex digits or `npub1...`, that may manage this relay over HTTP (NIP-86).
         /// Empty disables this.
-        admins: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
+        admins: Vec<PublicKey> = Vec::new(), PublicKeys;
         /// Your own public keys, as 64 hex digits or `npub1...`, in addition to those of `nostr-gateway
         /// owner add`. Their events are shared at once, never evicted, and not rejected by plugins;
         /// previous versions of their lists are kept.
-        owners: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
+        owners: Vec<PublicKey> = Vec::new(), PublicKeys;
         /// Accept protected events (NIP-70) on `/` that enter no private topic. They are not shared, and
         /// clients do not show that.
         store_protected: bool = false, Switch;
@@ -82,12 +86,12 @@ section! {
         /// of this size.
         max_negentropy_events: usize = 500_000, Number(1, 10_000_000);
         /// Largest message from a client, in bytes; at least `limits.max_event_bytes`.
-        max_message_bytes: usize = 2_097_152, Number(1_024, 67_108_864);
+        max_message_bytes: usize = 2_097_152, Amount(Unit::Bytes, 1_024, 67_108_864);
         /// A connection that answers no pings is closed after twice this many seconds. All connections are
         /// pinged within this time, and at least every 50 seconds.
-        idle_timeout_s: u64 = 120, Number(10, 3_600);
+        idle_timeout_s: u64 = 120, Amount(Unit::Seconds, 10, 3_600);
         /// Seconds after which a client that does not read is disconnected.
-        reader_patience_s: u64 = 30, Number(1, 600);
+        reader_patience_s: u64 = 30, Amount(Unit::Seconds, 1, 600);
         /// Write live events directly to idle connections, without waking their tasks. With `false`, they
         /// arrive a little later.
         direct_delivery: bool = true, Switch;
@@ -172,17 +176,17 @@ section! {
         /// Messages per second and connection; 0 is unlimited.
         messages_per_s: u32 = 100, Number(0, 1_000_000);
         /// Bytes of messages per second and connection; 0 is unlimited.
-        bytes_per_s: u32 = 1_048_576, Number(0, 100_000_000);
+        bytes_per_s: u32 = 1_048_576, Amount(Unit::Bytes, 0, 100_000_000);
         /// Messages per second and address; 0 is unlimited.
         messages_per_s_per_ip: u32 = 500, Number(0, 1_000_000);
         /// Bytes of messages per second and address; 0 is unlimited.
-        bytes_per_s_per_ip: u32 = 4_194_304, Number(0, 100_000_000);
+        bytes_per_s_per_ip: u32 = 4_194_304, Amount(Unit::Bytes, 0, 100_000_000);
         /// Events per minute and address; 0 is unlimited.
         events_per_minute_per_ip: u32 = 3_000, Number(0, 10_000_000);
         /// A client may send this many seconds' worth of messages and bytes at once. Each rate of bytes times
         /// this must be at least `relay.max_message_bytes`. If that setting has its default, a smaller
         /// product causes only a warning, as long as it is at least 1 MiB.
         // The largest rate (100 million) times 40 still fits the token buckets.
-        burst_s: u32 = 10, Number(1, 40);
+        burst_s: u32 = 10, Amount(Unit::Seconds, 1, 40);
     }
 }

@@ -4,19 +4,27 @@ use std::{
     future::poll_fn,
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::{Arc, OnceLock},
     task::Poll,
+    time::Duration,
 };
 
 use nostr_gateway_sys::service_manager::Handover;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    time::timeout,
+};
 
-use super::{ListenError, config::OneOrMany};
+use super::{ListenError, config::OneOrMany, late_socket::LateSocket};
 
 /// The kernel's queue of pending connections. All clients reconnect at once after a restart, and one that
 /// finds the queue full retries only after seconds.
 const BACKLOG: u32 = 4_096;
 
-fn listen(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
+/// Between attempts to bind an address that is missing.
+const BIND_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn listen(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // On Windows this option would let two programs use the same port.
     #[cfg(unix)]
@@ -26,19 +34,6 @@ fn listen(address: SocketAddr, only_v6: bool) -> io::Result<TcpListener> {
     }
     socket.bind(address)?;
     socket.listen(BACKLOG)
-}
-
-/// Binds a listener, unless one was handed over.
-///
-/// # Errors
-/// Names the setting and the address, with a hint for common causes such as a port in use.
-pub fn bind(
-    setting: &'static str,
-    address: SocketAddr,
-    handover: &mut Handover,
-) -> Result<TcpListener, ListenError> {
-    let listener = handover.listener(address, || listen(address, false));
-    listener.map_err(|error| listen_error(setting, address, error))
 }
 
 fn listen_error(setting: &'static str, address: SocketAddr, error: io::Error) -> ListenError {
@@ -96,8 +91,11 @@ fn ipv6_loopback(beside: &SocketAddr) -> SocketAddr {
 
 /// The sockets of one setting, such as `relay.listen`.
 pub struct RelaySockets {
-    /// The configured ones, and perhaps one on `::1` after them.
     sockets: Vec<TcpListener>,
+    /// Those whose address was missing at the start.
+    pub(super) late: Vec<Arc<LateSocket>>,
+    /// An additional one on `::1`.
+    loopback: Option<TcpListener>,
     /// The addresses of the configured ones.
     pub addresses: Vec<SocketAddr>,
 }
@@ -117,26 +115,48 @@ impl RelaySockets {
         mut before: Option<u16>,
         handover: &mut Handover,
     ) -> anyhow::Result<Self> {
-        let mut sockets = Vec::new();
+        let (mut sockets, mut late, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
         for &address in wanted.iter() {
             let (only_v6, before) = (is_only_v6(&address, wanted), before.take());
-            let socket =
-                handover.listener(address, || bind_again(setting, address, only_v6, before));
-            sockets.push(socket.map_err(|error| listen_error(setting, address, error))?);
+            match handover.listener(address, || bind_again(setting, address, only_v6, before)) {
+                Ok(socket) => {
+                    addresses.push(socket.local_addr()?);
+                    sockets.push(socket);
+                }
+                Err(error)
+                    if error.kind() == io::ErrorKind::AddrNotAvailable && address.port() != 0 =>
+                {
+                    tracing::warn!("{}; waiting for it", listen_error(setting, address, error));
+                    addresses.push(address);
+                    late.push(Arc::new(LateSocket {
+                        setting,
+                        address,
+                        only_v6,
+                        listener: OnceLock::new(),
+                    }));
+                }
+                Err(error) => return Err(listen_error(setting, address, error).into()),
+            }
         }
-        let addresses: Vec<_> =
-            sockets.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
+
+        let mut loopback = None;
         if let Some(address) = addresses.first().filter(|_| has_ipv6_loopback(wanted)) {
             let address = ipv6_loopback(address);
             match handover.listener(address, || listen(address, true)) {
-                Ok(socket) => sockets.push(socket),
+                Ok(socket) => loopback = Some(socket),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                     tracing::warn!(%address, "another program uses this port; avoid ws://localhost");
                 }
                 Err(error) => tracing::debug!(%error, "no IPv6 on loopback"),
             }
         }
-        Ok(Self { sockets, addresses })
+        Ok(Self { sockets, late, loopback, addresses })
+    }
+
+    /// The bound sockets, with the additional one last.
+    fn listeners(&self) -> Vec<&TcpListener> {
+        let late = self.late.iter().filter_map(|socket| socket.try_listener());
+        self.sockets.iter().chain(late).chain(&self.loopback).collect()
     }
 
     /// Binds one address that the service manager does not keep open, and returns it with its port.
@@ -147,25 +167,37 @@ impl RelaySockets {
         let socket =
             listen(address, false).map_err(|error| listen_error(setting, address, error))?;
         let address = socket.local_addr()?;
-        Ok((Self { sockets: vec![socket], addresses: vec![address] }, address))
+        Ok((
+            Self {
+                sockets: vec![socket],
+                late: Vec::new(),
+                loopback: None,
+                addresses: vec![address],
+            },
+            address,
+        ))
     }
 
     /// Accepts a connection on any socket. On the additional one it counts as from 127.0.0.1, so that
     /// `relay.trusted_proxies` and blocks for that address cover it.
-    pub(super) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        while self.late.iter().any(|socket| socket.listener.get().is_none()) {
+            if let Ok(accepted) = timeout(BIND_INTERVAL, self.accept_bound()).await {
+                return accepted;
+            }
+        }
+        self.accept_bound().await
+    }
+
+    async fn accept_bound(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let listeners = self.listeners();
+        let count = listeners.len();
         poll_fn(|cx| {
             // Begins anywhere, so that a busy socket does not starve the others.
-            let count = self.sockets.len();
-            for (n, socket) in self
-                .sockets
-                .iter()
-                .enumerate()
-                .cycle()
-                .skip(rand::random_range(0..count))
-                .take(count)
-            {
+            let first = rand::random_range(0..count.max(1));
+            for (n, socket) in listeners.iter().enumerate().cycle().skip(first).take(count) {
                 if let Poll::Ready((stream, mut remote)) = socket.poll_accept(cx)? {
-                    if n == self.addresses.len() {
+                    if self.loopback.is_some() && n + 1 == count {
                         remote.set_ip(Ipv4Addr::LOCALHOST.into());
                     }
                     return Poll::Ready(Ok((stream, remote)));

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use nostr_gateway_pipeline::{section, settings::checks};
+use nostr_gateway_pipeline::{
+    section,
+    settings::{Unit, checks},
+};
 use serde::{Deserialize, Serialize};
 
 section! {
@@ -18,9 +21,9 @@ section! {
         /// systemd credential `nostr-gateway` is used if there is one, otherwise `secrets.key` in the data
         /// directory, which the gateway creates. Anyone who can read both files can read the secrets.
         key_file: PathBuf = PathBuf::new(), Text(checks::key_file);
-        /// Timeout for the keyring or the file in milliseconds. A locked keyring waits until the user
-        /// unlocks it.
-        timeout_ms: u64 = 10_000, Number(100, 600_000);
+        /// Timeout for the keyring or the file in milliseconds. Unless you change it, a start waits up to
+        /// 20 minutes for you to unlock a keyring that it needs.
+        timeout_ms: u64 = 10_000, Amount(Unit::Milliseconds, 100, 600_000);
     }
 }
 

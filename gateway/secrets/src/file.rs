@@ -172,7 +172,7 @@ fn unseal(path: &Path, sealed: &[u8], key: &Key, source: &Source) -> Result<Secr
     })
 }
 
-fn to_text(secrets: &Secrets) -> Zeroizing<Vec<u8>> {
+pub(super) fn to_text(secrets: &Secrets) -> Zeroizing<Vec<u8>> {
     let line = |(name, secret): (&String, &Secret)| {
         name.len() + BASE64.encode_len(secret.bytes().len()) + 2
     };

@@ -30,6 +30,8 @@ pub(super) struct Keyring {
     index: Index,
     /// Label that the user sees in the keyring's own program, before the name. Not every keyring has labels.
     label: Option<String>,
+    /// The secrets that were read at the start, and have not changed since.
+    preloaded: HashMap<String, Secret>,
 }
 
 impl Keyring {
@@ -48,13 +50,23 @@ impl Keyring {
         index: Index,
         label: Option<String>,
     ) -> Result<Self, SecretsError> {
-        let mut keyring = Self { credentials, index, label };
+        let mut keyring = Self { credentials, index, label, preloaded: HashMap::new() };
         match keyring.index.first_held() {
             // During a move, the index may list entries that are already removed.
             Some(name) if !keyring.index.is_moving() => drop(keyring.get(&name)?),
             _ => keyring.self_test()?,
         }
         Ok(keyring)
+    }
+
+    /// Reads all secrets ahead. One that fails is reported to the part that asks for it.
+    pub fn preload(&mut self) -> Result<(), SecretsError> {
+        for name in self.names() {
+            if let Ok(Some(secret)) = self.get(&name) {
+                self.preloaded.insert(name, secret);
+            }
+        }
+        Ok(())
     }
 
     /// Writes, reads and deletes a test entry.
@@ -106,7 +118,8 @@ impl Keyring {
         self.index.remove()
     }
 
-    fn remove_entry(&self, name: &str) -> Result<(), SecretsError> {
+    fn remove_entry(&mut self, name: &str) -> Result<(), SecretsError> {
+        self.preloaded.remove(name);
         match self.entry(name)?.delete_credential() {
             Ok(()) | Err(Error::NoEntry) => Ok(()),
             Err(error) => Err(failed(error)),
@@ -129,6 +142,9 @@ impl Backend for Keyring {
 
     fn get(&mut self, name: &str) -> Result<Option<Secret>, SecretsError> {
         let Some(state) = self.index.state(name) else { return Ok(None) };
+        if let Some(secret) = self.preloaded.get(name) {
+            return Ok(Some(secret.clone()));
+        }
         match (self.entry(name)?.get_secret(), state) {
             (Ok(text), _) => match decode(text) {
                 Some(secret) => Ok(Some(secret)),
@@ -151,6 +167,7 @@ impl Backend for Keyring {
         if self.index.state(name).is_none() {
             self.index.note(name, Some(State::Pending))?;
         }
+        self.preloaded.remove(name);
         self.put(name, secret)?;
         if self.index.state(name) == Some(State::Pending) {
             self.index.note(name, Some(State::Held))?;

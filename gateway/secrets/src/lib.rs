@@ -14,6 +14,7 @@
 
 pub mod config;
 mod error;
+mod export;
 mod file;
 mod file_key;
 mod index;
@@ -28,24 +29,32 @@ mod worker;
 
 use std::{
     path::{Path, PathBuf},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
 use nostr_gateway_pipeline::{MemorySecrets, SecretStore};
+use tokio::time::timeout;
 
 use config::{SecretsConfig, StoreChoice};
 pub use error::SecretsError;
+pub use export::export;
 use file::SecretFile;
 use file_key::Source;
 use index::Index;
 use keyring::Keyring;
 use plan::{Found, Plan};
-pub use probe::{Probed, probe, probe_backup, probe_open};
+pub use probe::{Probed, probe, probe_backup, probe_next_start, probe_open, watched_files};
 use worker::Worker;
 
 /// Environment variable with the directory of the systemd credentials.
 const CREDENTIALS_VARIABLE: &str = "CREDENTIALS_DIRECTORY";
+
+/// Less than the time that the systemd units allow for a start.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// A keyring that takes longer is probably asking for a password.
+const UNLOCK_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 /// Opens the secret store, and moves existing secrets there if the
 /// configuration now names another store than before.
@@ -59,10 +68,33 @@ pub async fn open(
     config: &SecretsConfig,
     data_dir: &Path,
 ) -> Result<Arc<dyn SecretStore>, SecretsError> {
-    let credentials = std::env::var_os(CREDENTIALS_VARIABLE).map(PathBuf::from);
-    let store = Opening::new(config, data_dir, credentials.as_deref()).open(Keyring::open).await?;
+    open_logged(Opening::new(config, data_dir, credentials().as_deref())).await
+}
+
+/// Like [`open`], for a gateway that starts. Unless `secrets.timeout_ms` was changed, its user has time to
+/// unlock the keyring.
+///
+/// # Errors
+/// Those of [`open`].
+pub async fn open_to_run(
+    config: &SecretsConfig,
+    data_dir: &Path,
+) -> Result<Arc<dyn SecretStore>, SecretsError> {
+    let mut opening = Opening::new(config, data_dir, credentials().as_deref());
+    if config.timeout_ms == SecretsConfig::default().timeout_ms {
+        opening.unlock_limit = UNLOCK_TIMEOUT;
+    }
+    open_logged(opening).await
+}
+
+async fn open_logged(opening: Opening) -> Result<Arc<dyn SecretStore>, SecretsError> {
+    let store = opening.open(Keyring::open).await?;
     tracing::info!("secrets are stored in: {}", store.location().as_str());
     Ok(store)
+}
+
+fn credentials() -> Option<PathBuf> {
+    std::env::var_os(CREDENTIALS_VARIABLE).map(PathBuf::from)
 }
 
 /// Opens the keyring of this system, or another one in tests.
@@ -78,6 +110,8 @@ struct Opening {
     data_dir: PathBuf,
     given: Option<Source>,
     limit: Duration,
+    /// Replaces `limit` while a keyring is opened that the gateway cannot do without.
+    unlock_limit: Duration,
 }
 
 impl Opening {
@@ -87,6 +121,7 @@ impl Opening {
             data_dir: data_dir.to_owned(),
             given: Source::given(config, credentials),
             limit: Duration::from_millis(config.timeout_ms),
+            unlock_limit: Duration::from_millis(config.timeout_ms),
         }
     }
 
@@ -120,17 +155,14 @@ impl Opening {
             Plan::File => Ok(Arc::new(self.file().await?)),
             Plan::FileAfterBrokenMove => {
                 let file = self.file().await?;
-                match self.keyring(open_keyring).await {
+                match self.keyring(self.limit, open_keyring).await {
                     Ok(keyring) => migrate::clear(&keyring).await,
                     Err(error) => migrate::warn_of_copies(&error),
                 }
                 Ok(Arc::new(file))
             }
-            Plan::Keyring => match self.keyring(open_keyring).await {
-                Ok(keyring) => Ok(Arc::new(keyring)),
-                Err(reason) => Err(self.refusal(reason)?),
-            },
-            Plan::KeyringElseFile => match self.keyring(open_keyring).await {
+            Plan::Keyring => Ok(Arc::new(self.required_keyring(open_keyring).await?)),
+            Plan::KeyringElseFile => match self.keyring(self.limit, open_keyring).await {
                 Ok(keyring) => Ok(Arc::new(keyring)),
                 Err(error) => {
                     tracing::warn!("{error}; storing secrets in an encrypted file");
@@ -138,20 +170,14 @@ impl Opening {
                 }
             },
             Plan::FromFileToKeyring => {
-                let keyring = match self.keyring(open_keyring).await {
-                    Ok(keyring) => keyring,
-                    Err(reason) => return Err(self.refusal(reason)?),
-                };
+                let keyring = self.required_keyring(open_keyring).await?;
                 let file = self.file().await?;
                 let given = self.given.as_ref();
                 migrate::to_keyring(&file, &keyring, &self.data_dir, given).await?;
                 Ok(Arc::new(keyring))
             }
             Plan::FromKeyringToFile => {
-                let keyring = match self.keyring(open_keyring).await {
-                    Ok(keyring) => keyring,
-                    Err(reason) => return Err(self.refusal(reason)?),
-                };
+                let keyring = self.required_keyring(open_keyring).await?;
                 let file = self.file().await?;
                 migrate::to_file(&keyring, &file).await?;
                 Ok(Arc::new(file))
@@ -164,10 +190,41 @@ impl Opening {
         Worker::start(self.limit, move || SecretFile::open(&data_dir, given)).await
     }
 
-    async fn keyring(&self, open: impl OpenKeyring) -> Result<Worker<Keyring>, SecretsError> {
+    async fn keyring(
+        &self,
+        limit: Duration,
+        open: impl OpenKeyring,
+    ) -> Result<Worker<Keyring>, SecretsError> {
         let data_dir = self.data_dir.clone();
         let index = Index::read(&data_dir)?.unwrap_or_else(|| Index::new(&data_dir));
-        Worker::start(self.limit, move || open(&data_dir, index)).await
+        Worker::start(limit, move || open(&data_dir, index)).await
+    }
+
+    /// Opens the keyring, and waits while it asks for a password.
+    async fn required_keyring(
+        &self,
+        open: impl OpenKeyring,
+    ) -> Result<Worker<Keyring>, SecretsError> {
+        let mut unlocking = pin!(async {
+            let mut keyring = self.keyring(self.unlock_limit, open).await?;
+            // The macOS keychain asks for each entry after an update, and later calls do not wait for that.
+            if self.unlock_limit > self.limit {
+                keyring.call(Keyring::preload).await?;
+            }
+            keyring.limit = self.limit;
+            Ok(keyring)
+        });
+
+        let unlocked = match timeout(UNLOCK_NOTICE_DELAY, &mut unlocking).await {
+            Ok(unlocked) => unlocked,
+            Err(_) => {
+                tracing::warn!(
+                    "waiting for the keyring; unlock it, or allow nostr-gateway to use it"
+                );
+                unlocking.await
+            }
+        };
+        unlocked.or_else(|reason| Err(self.refusal(reason)?))
     }
 
     /// Returns the error for a start that needs the keyring.

@@ -3,14 +3,16 @@
 
 use std::path::{Path, PathBuf};
 
-use nostr_gateway_pipeline::{Secret, SecretError, SecretStore};
+use nostr_gateway_pipeline::{Secret, SecretError, SecretLocation, SecretStore};
 use nostr_gateway_sys::tasks;
 
 use super::{
-    CREDENTIALS_VARIABLE, OpenKeyring, Opening, SecretsError,
+    OpenKeyring, Opening, SecretsError,
     config::{SecretsConfig, StoreChoice},
-    file::SecretFile,
+    credentials,
+    file::{self, SecretFile},
     file_key::{self, Source},
+    index,
     keyring::Keyring,
     plan::Plan,
     private_file,
@@ -41,8 +43,7 @@ pub enum Probed {
 /// # Errors
 /// When that start would fail.
 pub async fn probe(config: &SecretsConfig, data_dir: &Path) -> Result<Probed, SecretsError> {
-    let credentials = std::env::var_os(CREDENTIALS_VARIABLE).map(PathBuf::from);
-    Opening::new(config, data_dir, credentials.as_deref()).probe(Keyring::open).await
+    Opening::new(config, data_dir, credentials().as_deref()).probe(Keyring::open).await
 }
 
 /// Checks that the encrypted file in `folder` will open after the folder has replaced the data directory,
@@ -58,10 +59,40 @@ pub fn probe_backup(
     if config.store == StoreChoice::Memory {
         return Ok(());
     }
-    let credentials = std::env::var_os(CREDENTIALS_VARIABLE).map(PathBuf::from);
     let brings_key = private_file::exists(&folder.join(file_key::FILE))?;
     let own = Source::beside(if brings_key { folder } else { data_dir });
-    SecretFile::check(folder, &own, Source::given(config, credentials.as_deref())).map(drop)
+    SecretFile::check(folder, &own, Source::given(config, credentials().as_deref())).map(drop)
+}
+
+/// Checks the files with which the next start finds the secrets that a running gateway has at `location`. Does not
+/// ask the keyring, which might ask the user. Blocks.
+///
+/// # Errors
+/// When that start would fail, or create a new identity.
+pub fn probe_next_start(
+    config: &SecretsConfig,
+    data_dir: &Path,
+    location: SecretLocation,
+) -> Result<(), SecretsError> {
+    let (name, exists) = match location {
+        SecretLocation::Memory => return Ok(()),
+        SecretLocation::File => (file::FILE, private_file::exists(&data_dir.join(file::FILE))?),
+        SecretLocation::Keyring => (index::FILE, index::Index::read(data_dir)?.is_some()),
+    };
+    if !exists {
+        return Err(SecretsError::Damaged {
+            path: data_dir.join(name),
+            reason: "it is gone".to_owned(),
+        });
+    }
+    probe_backup(config, data_dir, data_dir)
+}
+
+/// The files on which the result of [`probe_next_start`] depends.
+pub fn watched_files(config: &SecretsConfig, data_dir: &Path) -> Vec<PathBuf> {
+    let own = [file::FILE, file_key::FILE, index::FILE].map(|name| data_dir.join(name));
+    let given = Source::given(config, credentials().as_deref());
+    own.into_iter().chain(given.map(|source| source.path().to_owned())).collect()
 }
 
 /// Writes, reads and deletes a test secret in the store of the running gateway.
@@ -116,6 +147,6 @@ impl Opening {
     }
 
     async fn ask_keyring(&self, open: impl OpenKeyring) -> Result<(), SecretsError> {
-        self.keyring(open).await?.call(|keyring| keyring.self_test()).await
+        self.keyring(self.limit, open).await?.call(|keyring| keyring.self_test()).await
     }
 }

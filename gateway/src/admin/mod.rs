@@ -10,7 +10,6 @@ mod write_timeout;
 use std::{sync::Arc, time::Duration};
 
 use hyper::{Method, Request, StatusCode, Uri, body::Incoming, header::HOST};
-use tokio::net::TcpListener;
 
 pub use config::AdminConfig;
 
@@ -25,7 +24,7 @@ use crate::{
     },
     metrics::Metrics,
     problems::Problems,
-    relay::HealthCheck,
+    relay::{HealthCheck, RelaySockets},
     tasks::Tasks,
 };
 use connections::Connections;
@@ -52,7 +51,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Admin {
     /// Serves the TCP listener until the token of `tasks` is cancelled.
-    pub async fn run(self: Arc<Self>, socket: TcpListener, tasks: Tasks) {
+    pub async fn run(self: Arc<Self>, socket: RelaySockets, tasks: Tasks) {
         let connections = Connections::new(MAX_CONNECTIONS);
         for id in 0.. {
             let accepted = tokio::select! {

@@ -59,6 +59,14 @@ pub struct GatewayCore {
     pub configured_peers: Arc<[String]>,
 }
 
+/// What the parts do once they are started.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Activity {
+    Full,
+    /// No plugin runs, and no limit removes anything. No event may be submitted.
+    Idle,
+}
+
 impl GatewayCore {
     /// Starts all parts on a data directory.
     ///
@@ -69,6 +77,7 @@ impl GatewayCore {
         data_dir: &DataDir,
         own_urls: OwnUrls,
         metrics: Arc<Metrics>,
+        activity: Activity,
     ) -> anyhow::Result<Self> {
         let client_options = client_options(config).await?;
         let private = private_topics(config);
@@ -100,25 +109,13 @@ impl GatewayCore {
             downloads_dir: Some(data_dir.path().join(plugins::DOWNLOADS_DIR)),
         };
         let scopes = services.scopes.clone();
-        let plugins = Arc::new(load_plugins(config, data_dir, services).await?);
-        let rules = RulesFingerprint::new(config, data_dir, store.clone());
-        let fingerprint = rules.clone();
-        let keep_lists = used_lists_updater(
-            plugins.dir().to_owned(),
-            data_dir.path().to_owned(),
-            store.budgets(),
-        );
-        tasks::blocking(keep_lists.clone()).await.context("cannot read the plugins' settings")?;
-        let saved = tasks::blocking(move || fingerprint.save()).await;
-        saved.context("cannot save the fingerprint of the rules")??;
+        let plugins = Arc::new(load_plugins(config, data_dir, services, activity).await?);
+        let on_change = match activity {
+            Activity::Full => Some(apply_rules(config, data_dir, &store, &plugins).await?),
+            Activity::Idle => None,
+        };
+
         let joined = JoinedTopics::new(config.topics.join.iter().cloned());
-        let (chain, hidden) = (plugins.clone(), store.clone());
-        let started = tasks::blocking(move || chain.start_hiding(hidden)).await;
-        started.flatten().context("cannot start the plugins")?;
-        let saved = store.set_limits_fingerprint(limits_fingerprint(config)).await;
-        saved.context("cannot save the fingerprint of the limits")?;
-        // Only now, because plugins name known authors, and a change of these costs a scan.
-        store.start_maintenance(&config.retention)?;
         let routing = Arc::new(Routing::new(routes(config), joined.clone(), private.clone()));
         let policy: Arc<dyn Policy> = plugins.clone();
         let refusals = RefusalLog::start(data_dir.path(), config.storage.max_refusals)
@@ -135,14 +132,9 @@ impl GatewayCore {
         })
         .context("cannot start the pipeline")?;
         let changed = ingest.policy_changes();
-        let watching = plugins.watch(move || {
-            keep_lists();
-            changed();
-            if let Err(error) = rules.save() {
-                tracing::error!("{error:#}");
-            }
-        });
-        if let Err(error) = watching {
+        if let Some(on_change) = on_change
+            && let Err(error) = plugins.watch(move || on_change(&changed))
+        {
             tracing::error!(
                 "cannot start the thread that watches the plugins folder: {error}; restart the \
                  gateway after changes to plugins"
@@ -317,10 +309,44 @@ fn limits_fingerprint(config: &Config) -> u64 {
     hash.finish()
 }
 
+/// Starts to apply plugins and limits to the stored events. Returns what to call when the plugins change; it gets
+/// the function that tells the pipeline.
+async fn apply_rules(
+    config: &Config,
+    data_dir: &DataDir,
+    store: &Arc<Store>,
+    plugins: &Arc<PluginChain>,
+) -> anyhow::Result<impl Fn(&dyn Fn()) + Send + use<>> {
+    let rules = RulesFingerprint::new(config, data_dir, store.clone());
+    let fingerprint = rules.clone();
+    let keep_lists =
+        used_lists_updater(plugins.dir().to_owned(), data_dir.path().to_owned(), store.budgets());
+    tasks::blocking(keep_lists.clone()).await.context("cannot read the plugins' settings")?;
+    let saved = tasks::blocking(move || fingerprint.save()).await;
+    saved.context("cannot save the fingerprint of the rules")??;
+
+    let (chain, hidden) = (plugins.clone(), store.clone());
+    let started = tasks::blocking(move || chain.start_hiding(hidden)).await;
+    started.flatten().context("cannot start the plugins")?;
+    let saved = store.set_limits_fingerprint(limits_fingerprint(config)).await;
+    saved.context("cannot save the fingerprint of the limits")?;
+    // Only now, because plugins name known authors, and a change of these costs a scan.
+    store.start_maintenance(&config.retention)?;
+
+    Ok(move |notify_pipeline: &dyn Fn()| {
+        keep_lists();
+        notify_pipeline();
+        if let Err(error) = rules.save() {
+            tracing::error!("{error:#}");
+        }
+    })
+}
+
 async fn load_plugins(
     config: &Config,
     data_dir: &DataDir,
     services: HostServices,
+    activity: Activity,
 ) -> anyhow::Result<PluginChain> {
     let (dir, must_exist) = plugins::dir(&config.plugins, data_dir.path());
     let setup = ChainConfig {
@@ -331,6 +357,9 @@ async fn load_plugins(
         // Starts exactly this program, even if the file at its path has been replaced since.
         launcher: cfg!(target_os = "linux").then(|| PathBuf::from("/proc/self/exe")),
     };
+    if activity == Activity::Idle {
+        return Ok(PluginChain::unloaded(setup, services));
+    }
     let loaded = tasks::blocking(move || PluginChain::open(setup, services)).await;
     Ok(loaded.context("cannot load the plugins")??)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::gateway_core::{GatewayCore, private_topics, rejoin};
+use super::gateway_core::{Activity, GatewayCore, private_topics, rejoin};
 use crate::{
     audit::Audit,
     commands::{Gateway, Needs},
@@ -39,6 +39,7 @@ impl Offline {
                 refusals: RefusalLog::new(&path, config.storage.max_refusals),
                 audit: Audit::new(&path),
                 private: private_topics(config),
+                files_config: config.files.clone(),
                 data_dir: path,
                 pipeline: None,
                 secrets: None,
@@ -52,10 +53,11 @@ impl Offline {
         };
         // No relay is listening, so no event can refer to this one by its address.
         let own_urls = relay::own_urls(&config.relay, &[]);
-        let core = GatewayCore::start(config, &data_dir, own_urls, metrics).await?;
+        let activity = if needs == Needs::Rules { Activity::Idle } else { Activity::Full };
+        let core = GatewayCore::start(config, &data_dir, own_urls, metrics, activity).await?;
         let rejoined = rejoin(&core).await;
         let moderator = core.moderator(None);
-        let gateway = Arc::new(Gateway { secrets, ..Gateway::new(path, core, moderator) });
+        let gateway = Arc::new(Gateway { secrets, ..Gateway::new(path, config, core, moderator) });
         let offline = Self { gateway, _data_dir: data_dir };
         if let Err(error) = rejoined {
             offline.stop().await;

@@ -1,20 +1,25 @@
 //! Binds the TCP ports of a gateway.
 
-use std::{net::SocketAddr, path::Path};
+use std::{
+    io::ErrorKind,
+    net::{SocketAddr, UdpSocket},
+    path::Path,
+    time::Duration,
+};
 
-use tokio::{net::TcpListener, sync::mpsc};
+use tokio::sync::mpsc;
 
 use super::Phone;
 use crate::{
     config::Config,
-    relay::{self, PhoneSocket, RelaySockets, TlsHealth, TlsPort},
+    relay::{self, MissingAddresses, PhoneSocket, RelaySockets, TlsHealth, TlsPort},
     service_manager::Handover,
 };
 
 pub(super) struct Ports {
     pub relay: RelaySockets,
     pub proxy: RelaySockets,
-    pub admin: anyhow::Result<TcpListener>,
+    pub admin: anyhow::Result<RelaySockets>,
     pub tls: Option<TlsPort>,
     pub tls_addresses: Vec<SocketAddr>,
     pub tls_health: TlsHealth,
@@ -23,6 +28,11 @@ pub(super) struct Ports {
 }
 
 impl Ports {
+    pub fn missing_addresses(&self) -> MissingAddresses {
+        let optional = self.admin.iter().chain(self.tls.iter().map(|tls| &tls.sockets));
+        MissingAddresses::among([&self.relay, &self.proxy].into_iter().chain(optional))
+    }
+
     /// Binds all ports that were not handed over by the service manager. Only `relay.listen` and `relay.proxy_listen`
     /// must succeed. `port` is the relay's port before the gateway restarted itself.
     pub async fn bind(
@@ -40,8 +50,8 @@ impl Ports {
         handover.retain(&listeners)?;
         let sockets = RelaySockets::bind("relay.listen", &config.relay.listen, port, handover)?;
         let proxy = RelaySockets::bind("relay.proxy_listen", &proxy, None, handover)?;
-        let admin =
-            relay::bind("admin.listen", config.admin.listen, handover).map_err(anyhow::Error::from);
+        let admin = relay::config::OneOrMany::Many(vec![config.admin.listen]);
+        let admin = RelaySockets::bind("admin.listen", &admin, None, handover);
         let tls_health = TlsHealth::default();
         let tls = TlsPort::open(&config.tls, &config.relay, data_dir, handover, &tls_health).await;
         let tls_addresses = tls.as_ref().map(|tls| tls.addresses().to_vec()).unwrap_or_default();
@@ -56,5 +66,22 @@ impl Ports {
             phone,
             phone_sockets,
         })
+    }
+}
+
+/// Waits until this machine has the address of `endpoint.bind`, because the endpoint is bound only once.
+pub(super) async fn wait_for_endpoint_address(address: SocketAddr) {
+    let is_missing = || {
+        UdpSocket::bind((address.ip(), 0))
+            .is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+    };
+    if is_missing() {
+        tracing::warn!(
+            "endpoint.bind: this machine does not have {}; waiting for it",
+            address.ip()
+        );
+    }
+    while is_missing() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

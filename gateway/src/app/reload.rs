@@ -24,6 +24,7 @@ use crate::{
     owners::OwnerService,
     pipeline::{PrivateTopics, Routes, Routing, StoreError},
     protocol::TopicName,
+    secrets::config::SecretsConfig,
     tasks,
     upstream::{Applied, Streams},
 };
@@ -44,6 +45,8 @@ pub struct Reload {
     /// The configuration in effect, except for the streams. It is locked during a reload, so that only one
     /// runs at a time.
     running: tokio::sync::Mutex<Config>,
+    /// Those of the last valid file, which a restart would use.
+    next_secrets: Mutex<SecretsConfig>,
     parts: Reloading,
     state: Mutex<ReloadState>,
 }
@@ -141,11 +144,22 @@ impl Reload {
         let file = sources.path();
         let state = ReloadState { file, read_at: unix_now(), ..ReloadState::default() };
         let (sources, state) = (Mutex::new(sources), Mutex::new(state));
-        Arc::new(Self { sources, running: tokio::sync::Mutex::new(running), parts, state })
+        let next_secrets = Mutex::new(running.secrets.clone());
+        Arc::new(Self {
+            next_secrets,
+            sources,
+            running: tokio::sync::Mutex::new(running),
+            parts,
+            state,
+        })
     }
 
     pub fn state(&self) -> ReloadState {
         self.state.lock().clone()
+    }
+
+    pub fn next_secrets(&self) -> SecretsConfig {
+        self.next_secrets.lock().clone()
     }
 
     pub fn current_sources(&self) -> Sources {
@@ -159,10 +173,18 @@ impl Reload {
     pub async fn reload(&self) -> Result<Reloaded, Vec<String>> {
         let mut running = self.running.lock().await;
         let loaded = self.load().await.map_err(|errors| self.record_failure(errors))?;
+        let known = config::slips::of(&running);
+        for warning in
+            config::slips::of(&loaded.config).iter().filter(|warning| !known.contains(warning))
+        {
+            tracing::warn!("{warning}");
+        }
+
         let applied = match self.parts.take(&mut running, &loaded.config).await {
             Ok(applied) => applied,
             Err(error) => return Err(self.record_failure(vec![error.to_string()])),
         };
+        self.next_secrets.lock().clone_from(&loaded.config.secrets);
         let needs_restart = needing_restart(&running, &loaded.config);
         if let Some(file) = &loaded.file {
             self.sources().require_file(file.clone());

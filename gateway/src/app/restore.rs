@@ -1,6 +1,7 @@
 //! Restores a backup, into a data directory that is not in use or into that of the running gateway.
 
 mod carry_over;
+pub mod configuration;
 mod running;
 
 use std::{
@@ -15,7 +16,7 @@ use crate::{
     data_dir::{DataDir, replace},
     secrets::SecretsError,
     store::{
-        backup::{self, BackupError},
+        backup::{self, BackupError, CONFIGURATION},
         sqlite,
     },
 };
@@ -36,6 +37,9 @@ pub struct Restored {
     /// The private topics that were left for a new identity.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_topics: Vec<String>,
+    /// The folder in the data directory with the backup's configuration, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -82,6 +86,7 @@ pub struct Prepared {
     topic_files: u64,
     files: Vec<String>,
     left_topics: Vec<String>,
+    configuration: Option<String>,
     /// The name of the folder for the existing data.
     before: String,
     unpacked: Unpacked,
@@ -143,6 +148,7 @@ pub fn restore(
         files: prepared.files,
         before,
         left_topics: prepared.left_topics,
+        configuration: prepared.configuration,
     })
 }
 
@@ -165,8 +171,23 @@ fn prepare(
     let (events, topic_files, mut files) = backup::unpack(file, &unpacked.0, progress)?;
     let left_topics =
         if new_identity { backup::remove_identity(&unpacked.0, &mut files)? } else { Vec::new() };
+
+    // Each restore has its own folder, because the gateway may use the files of an earlier one.
+    let has_configuration =
+        files.extract_if(.., |name| name.starts_with(CONFIGURATION)).count() > 0;
+    let configuration = has_configuration.then(|| replace::unused_name(path, "restored-config-"));
+    if let Some(name) = &configuration {
+        let failed = |error| RestoreError::Io { path: path.to_owned(), error };
+        crate::files::rename(unpacked.0.join(CONFIGURATION), unpacked.0.join(name))
+            .map_err(failed)?;
+        if !new_identity {
+            crate::files::write(&unpacked.0.join(configuration::MARKER), name.as_bytes())
+                .map_err(failed)?;
+        }
+    }
+
     let before = replace::unused_name(path, replace::BEFORE_RESTORE);
     carry_over::schedule(path, &unpacked.0, &before)
         .map_err(|error| RestoreError::Io { path: path.to_owned(), error })?;
-    Ok(Prepared { events, topic_files, files, left_topics, before, unpacked })
+    Ok(Prepared { events, topic_files, files, left_topics, configuration, before, unpacked })
 }

@@ -14,7 +14,7 @@ use crate::{
         rights::{Holder, Right, RightsChange, RightsWriter},
         sites::is_site,
     },
-    protocol::{PublicKey, TopicName},
+    protocol::{TopicName, input},
 };
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -62,7 +62,7 @@ pub struct Sites {
 /// The origin of an address as users copy it, also with a path or without a scheme; or the npub of a guest.
 fn site_of(text: &str) -> Option<String> {
     let text = text.trim();
-    if let Some(key) = PublicKey::from_text(text) {
+    if let Ok(key) = input::public_key(text) {
         return Some(key.npub());
     }
     // A mistyped or secret key is no host name.

@@ -13,7 +13,10 @@ use anyhow::Context;
 use nostr_gateway_files::{FileServices, Files};
 
 use super::{
-    App, GatewayCore, Reload, Sites, banner::Banner, ports::Ports, reload::Reloading,
+    Activity, App, GatewayCore, Reload, Sites,
+    banner::Banner,
+    ports::{Ports, wait_for_endpoint_address},
+    reload::Reloading,
     restore::RestoreService,
 };
 use crate::{
@@ -25,6 +28,7 @@ use crate::{
     owners::{OwnerService, OwnerSetup},
     page::Sessions,
     pipeline::{RotationPolicy, SecretStore, UpstreamStore, rights::RightsChange},
+    problems::SecretsMonitor,
     protocol::{OwnUrls, limits::Limits},
     relay::{self, Listener, Moderator},
     secrets,
@@ -52,6 +56,8 @@ impl App {
     ) -> anyhow::Result<Self> {
         let started = Instant::now();
         let metrics = Arc::new(Metrics::default());
+        wait_for_endpoint_address(config.endpoint.bind).await;
+
         // Starts with what fails most often, to leave nothing half done.
         let ports = Ports::bind(&config, data_dir.path(), port, handover).await?;
         let listening =
@@ -74,6 +80,8 @@ impl App {
         let sessions = Arc::new(Sessions::default());
         let sites = Sites::new(&startup.local);
         let site_requests = sites.requests.clone();
+        let secrets =
+            SecretsMonitor::new(data_dir.path().into(), startup.secrets.location(), reload.clone());
         let problems = startup.watch_problems(
             &gossip,
             [
@@ -81,6 +89,8 @@ impl App {
                 owners.clone(),
                 reload.clone(),
                 files.clone(),
+                Arc::new(secrets.clone()),
+                Arc::new(ports.missing_addresses()),
                 Arc::new(ports.tls_health),
             ],
         );
@@ -97,7 +107,7 @@ impl App {
             discovery: config.discovery.clone(),
             owners: owners.clone(),
             sites,
-            secrets: config.secrets.clone(),
+            secrets,
             phone: ports.phone,
             proxy_listen: banner.proxy.clone(),
             has_tls: !config.tls.listen.is_empty(),
@@ -181,8 +191,10 @@ impl<'a> Startup<'a> {
         own_urls: OwnUrls,
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
-        let secrets = secrets::open(&config.secrets, data_dir.path()).await?;
-        let local = GatewayCore::start(config, data_dir, own_urls.clone(), metrics.clone()).await?;
+        let secrets = secrets::open_to_run(&config.secrets, data_dir.path()).await?;
+        let local =
+            GatewayCore::start(config, data_dir, own_urls.clone(), metrics.clone(), Activity::Full)
+                .await?;
         let clients = Tasks::new();
         let upstreams = Tasks::new();
         let background = Tasks::new();
@@ -363,7 +375,7 @@ impl<'a> Startup<'a> {
             tls: ports.tls_addresses.clone(),
             proxy: ports.proxy.addresses.clone(),
             admin: match &ports.admin {
-                Ok(socket) => Some(socket.local_addr()?),
+                Ok(sockets) => sockets.addresses.first().copied(),
                 Err(error) => {
                     tracing::error!("{error}; running without metrics and status");
                     None
@@ -410,8 +422,12 @@ impl<'a> Startup<'a> {
 
     /// Collects the parts that commands use.
     fn gateway(&self, running: Running) -> Arc<Gateway> {
-        let gateway =
-            Gateway::new(self.data_dir.to_owned(), self.local.clone(), self.moderator.clone());
+        let gateway = Gateway::new(
+            self.data_dir.to_owned(),
+            self.config,
+            self.local.clone(),
+            self.moderator.clone(),
+        );
         Arc::new(Gateway { secrets: Some(self.secrets.clone()), running: Some(running), ..gateway })
     }
 }

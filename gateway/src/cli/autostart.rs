@@ -13,9 +13,9 @@ use std::{
 use clap::Subcommand;
 use directories::BaseDirs;
 
-use super::{Failure, GlobalArgs, Outcome, Overrides, print};
+use super::{Failure, GlobalArgs, Outcome, Overrides, config_editor::ConfigEditor, print};
 use crate::{
-    config::{self, SetBy},
+    config::{self, Flags, SetBy, Sources},
     files::identity,
     upstream::relays::proxy_environment,
 };
@@ -23,7 +23,9 @@ use entry::{Entry, MARK, System};
 
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub enum AutostartCommand {
-    /// Start this program at each login, with this data directory and configuration file
+    /// Start this program at each login, as the gateway runs now
+    ///
+    /// Keeps the data directory, the configuration file and the flags of the running gateway, or of its last start.
     On,
     /// Do not start the gateway at login any more
     Off,
@@ -36,12 +38,30 @@ pub(super) fn run(command: AutostartCommand, global: &GlobalArgs) -> Outcome {
     let entry = Entry::new(system, user.home_dir(), user.config_dir());
     let file = entry.file.display();
     let failed = |error: io::Error| Failure::other(format!("cannot change {file}: {error}"));
+
+    let data_dir =
+        std::path::absolute(super::session::data_dir(global)?).map_err(Failure::other)?;
+    let is_for_other =
+        fs::read_to_string(&entry.file).is_ok_and(|text| entry.starts_other(&text, &data_dir));
+    if is_for_other {
+        eprintln!(
+            "warning: autostart has one entry; the gateway of another data directory had it, and loses it"
+        );
+    }
+
     match command {
         AutostartCommand::On => {
-            let text = entry.text(&command_line(global)?).map_err(Failure::usage)?;
+            let (words, flags) = command_line(global)?;
+            let text = entry.text(&words, &flags).map_err(Failure::usage)?;
             enable(&entry, &text).map_err(failed)?;
             if system == System::Linux && !Path::new("/run/systemd/system").exists() {
                 eprintln!("systemd is not running here; without it, this has no effect");
+            }
+            if !flags.is_empty() {
+                eprintln!(
+                    "it keeps the flags {}; to change them, run the gateway with others, and repeat this command",
+                    flags.join(" ")
+                );
             }
             let start = entry.how_to_start();
             print(&format!("wrote {file}\nthe gateway starts at login; to start it now, {start}\n"))
@@ -56,10 +76,20 @@ pub(super) fn run(command: AutostartCommand, global: &GlobalArgs) -> Outcome {
     }
 }
 
-/// The program and its arguments. Paths are absolute, because the working directory at login is another one.
-fn command_line(global: &GlobalArgs) -> Outcome<Vec<PathBuf>> {
+/// The program with its paths, and the flags that only `run` takes. Paths are absolute, because the working
+/// directory at login is another one.
+fn command_line(global: &GlobalArgs) -> Outcome<(Vec<PathBuf>, Vec<String>)> {
+    let own = global.sources(Overrides::default());
+    let ran = ConfigEditor::find(global)?.as_it_ran();
+    let sources = Sources {
+        file: own.named_file().or(ran.path().filter(|file| file.is_file())),
+        environment: [ran.environment, own.environment].concat(),
+        flags: ran.flags,
+        ..own
+    };
+
     // An invalid configuration would fail at login, where the error is easy to miss.
-    let loaded = global.load(Overrides::default())?;
+    let loaded = config::load(&sources).map_err(Failure::usage)?;
     if loaded.data_dir_set_by == SetBy::Default
         && loaded.data_dir == Path::new(config::system::DATA_DIR)
     {
@@ -67,13 +97,9 @@ fn command_line(global: &GlobalArgs) -> Outcome<Vec<PathBuf>> {
             "this is the system service; to start it at boot: sudo systemctl enable --now nostr-gateway",
         ));
     }
-    let sources = global.sources(Overrides::default());
-    for name in sources.environment.iter().filter_map(|(name, _)| name.to_str()) {
-        if name.starts_with("NOSTR_GATEWAY_") && name.contains("__") {
-            eprintln!(
-                "{name} will not be set at login; put this setting into the configuration file"
-            );
-        }
+
+    for name in sources.setting_variables().keys() {
+        eprintln!("{name} will not be set at login; put this setting into the configuration file");
     }
     for name in proxy_environment::names().filter(|_| loaded.config.upstream_proxy.url.is_empty()) {
         eprintln!(
@@ -87,7 +113,21 @@ fn command_line(global: &GlobalArgs) -> Outcome<Vec<PathBuf>> {
     if let Some(file) = loaded.file.filter(|file| sources.standard_file.as_ref() != Some(file)) {
         words.extend([PathBuf::from("--config"), absolute(&file)?]);
     }
-    Ok(words)
+    Ok((words, words_of(&sources.flags)))
+}
+
+/// With `=`, because a topic's name may begin with a hyphen.
+fn words_of(Flags { listen, admin, topics, upstreams }: &Flags) -> Vec<String> {
+    let flags = [
+        ("listen", listen.as_slice()),
+        ("admin", admin.as_slice()),
+        ("topic", topics),
+        ("upstream", upstreams),
+    ];
+    flags
+        .iter()
+        .flat_map(|(flag, values)| values.iter().map(move |value| format!("--{flag}={value}")))
+        .collect()
 }
 
 /// This program, by a link if there is one: an upgrade keeps the link, and removes its target.
@@ -155,7 +195,7 @@ mod tests {
             let entry = Entry::new(system, home.path(), &home.path().join("config"));
             assert!(!disable(&entry).unwrap());
             for program in ["/old/gateway", "/new/gateway"] {
-                let text = entry.text(&[program.into(), "run".into()]).unwrap();
+                let text = entry.text(&[program.into(), "run".into()], &[]).unwrap();
                 enable(&entry, &text).unwrap();
                 // systemd reads the unit through the link.
                 let read = entry.link.as_ref().filter(|_| cfg!(unix)).unwrap_or(&entry.file);

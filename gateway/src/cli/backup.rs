@@ -1,13 +1,15 @@
 //! `nostr-gateway backup` and `restore`.
 
+mod configuration;
+
 use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use super::{
-    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, Printed, Session, print, print_reply,
-    session,
+    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, Overrides, Printed, Session,
+    config_editor::ConfigEditor, print, print_reply, session,
 };
 use crate::{
     app::restore::{self, Restored},
@@ -32,6 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub fn backup(Printed { mut command, output }: Printed<Backup>, global: &GlobalArgs) -> Outcome {
     command.file = absolute(&command.file)?;
     let session = Session::open_for::<Backup>(global)?;
+    command.sources = global.sources(Overrides::default()).as_last_started(&session.data_dir);
     let bar = Bar::bytes("backing up", output.shows_progress());
     let reply = copy(&session, &command, bar, "the file appears only if the backup is complete")?;
     print_reply(&command, &reply, output)
@@ -73,6 +76,10 @@ pub fn restore(Printed { mut command, output }: Printed<Restore>, global: &Globa
     let unchanged = "nothing was changed, unless the gateway is restarting";
     let restored = restart(&session, copy(&session, &command, bar, unchanged)?)?;
     print_reply(&command, &restored, output)?;
+    print_remark(
+        &configuration::restore(&ConfigEditor::find(global)?, &command, &restored),
+        output,
+    )?;
     print_access(&session, output)
 }
 
@@ -82,12 +89,16 @@ fn print_access(session: &Session, output: Output) -> Outcome {
         eprintln!("`nostr-gateway access list` shows who has access now");
         return Ok(());
     };
-    let text = format!("access now:\n{}", rights.text());
+    print_remark(&format!("access now:\n{}", rights.text()), output)
+}
+
+/// Prints what is no part of the JSON.
+fn print_remark(text: &str, output: Output) -> Outcome {
     if output.json {
         eprint!("{text}");
         return Ok(());
     }
-    print(&text)
+    print(text)
 }
 
 fn restore_files(
@@ -98,6 +109,7 @@ fn restore_files(
     global: &GlobalArgs,
 ) -> Outcome {
     let data_dir = &session.data_dir;
+    let editor = ConfigEditor::find(global)?;
     let locked = session::lock(data_dir)?;
     let restored =
         restore::restore(&locked, &command.file, command.options(), |done, of| bar.set(done, of));
@@ -106,25 +118,24 @@ fn restore_files(
         Audit::new(data_dir).record(Actor::Operator, action, details);
     }
     drop(bar);
-    // Before the rest, which the next start repeats if it is interrupted.
-    let printed = print_reply(command, &restored, output);
     let _ = super::logging::init_quietly();
-    let finished = global
-        .load(super::Overrides::default())
-        .map_err(|error| error.to_string())
-        .and_then(|loaded| {
-            session
-                .runtime()
-                .block_on(restore::carry_over(&loaded.config, &locked))
-                .map_err(|error| format!("{error:#}"))
-        });
+
+    // Before the rest, which the next start repeats if it is interrupted.
+    let started = configuration::restore(&editor, command, &restored);
+    let printed = print_reply(command, &restored, output).and(print_remark(&started, output));
+    let finished = global.load_stopped().map_err(|error| error.to_string()).and_then(|loaded| {
+        session
+            .runtime()
+            .block_on(restore::carry_over(&loaded.config, &locked))
+            .map_err(|error| format!("{error:#}"))
+    });
     match finished {
         Ok(unconfirmed) => unconfirmed.iter().for_each(warn_of_pause),
         Err(why) => {
             eprintln!(
                 "warning: the gateway cannot start yet, so keep the previous data and machine: {why}"
             );
-            return printed;
+            return Err(Failure::Reported(1));
         }
     }
     printed?;

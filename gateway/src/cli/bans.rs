@@ -2,14 +2,15 @@
 
 use clap::{Arg, Args};
 
-use super::{Failure, GlobalArgs, Outcome, Output, show};
+use super::{Failure, GlobalArgs, Outcome, Output, PreviewFlags, show};
 use crate::{
     commands::{
         Command,
+        preview::Irreversible,
         rules::{Ban, Rule, Unban},
     },
     pipeline::PeerId,
-    protocol::{EventId, Network, PublicKey},
+    protocol::{Network, input},
 };
 
 #[derive(Debug, Args)]
@@ -36,6 +37,9 @@ pub struct RuleArgs {
     /// A note for yourself and other admins; clients do not see it
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    /// Only say what would be destroyed or published
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -49,26 +53,36 @@ pub(super) fn for_allow_lists(arg: Arg) -> Arg {
     }
 }
 
-impl TargetArgs {
-    pub(super) fn run<C: Command>(self, command: fn(Rule) -> C, global: &GlobalArgs) -> Outcome {
-        RuleArgs { reason: None, target: self }.run(command, global)
+impl RuleArgs {
+    pub(super) fn run<C: Irreversible>(
+        self,
+        command: fn(Rule) -> C,
+        global: &GlobalArgs,
+    ) -> Outcome {
+        let flags = PreviewFlags { dry_run: self.dry_run, output: self.target.output };
+        let rule = self.target.rule::<C>(self.reason)?;
+        flags.run(&command(rule), global).map_err(explain_older_gateway)
     }
 }
 
-impl RuleArgs {
-    /// The error does not repeat the text, because it may be a secret key.
+impl TargetArgs {
     pub(super) fn run<C: Command>(self, command: fn(Rule) -> C, global: &GlobalArgs) -> Outcome {
-        let TargetArgs { target, event: is_event, key: is_key, peer: is_peer, output } =
-            self.target;
-        let (reason, digits) = (self.reason, PeerId::parse(&target));
+        let output = self.output;
+        show(&command(self.rule::<C>(None)?), output, global).map_err(explain_older_gateway)
+    }
+
+    /// The error does not repeat the text, because it may be a secret key.
+    fn rule<C: Command>(self, reason: Option<String>) -> Outcome<Rule> {
+        let Self { target, event: is_event, key: is_key, peer: is_peer, .. } = self;
+        let digits = PeerId::parse(&target);
         let empty =
             Rule { key: None, event: None, address: None, peer: None, key_or_peer: None, reason };
         if is_peer {
             let why = "not a peer; write the 64 hex digits of its endpoint id";
             let peer = Some(digits.ok_or_else(|| Failure::usage(why))?.to_string());
-            return show(&command(Rule { peer, ..empty }), output, global);
+            return Ok(Rule { peer, ..empty });
         }
-        let key = PublicKey::from_text(&target).filter(|_| !is_event);
+        let key = input::public_key(&target).ok().filter(|_| !is_event);
         if is_key && key.is_none() {
             return Err(Failure::usage("not a key; write npub1… or 64 hex digits"));
         }
@@ -77,10 +91,10 @@ impl RuleArgs {
             && !is_key
             && [Ban::NAME, Unban::NAME].contains(&C::NAME)
         {
-            let rule = Rule { key_or_peer: key, ..empty };
-            return show(&command(rule), output, global).map_err(explain_older_gateway);
+            return Ok(Rule { key_or_peer: key, ..empty });
         }
-        let event = EventId::from_text(&target).filter(|_| key.is_none()).map(|id| id.to_string());
+        let event =
+            input::event_id(&target).ok().filter(|_| key.is_none()).map(|id| id.to_string());
         let address = Network::parse(&target).filter(|_| !is_event);
         if key.is_none() && event.is_none() && address.is_none() {
             return Err(Failure::usage(if is_event {
@@ -89,7 +103,7 @@ impl RuleArgs {
                 "not a key, an event or an address; write npub1…, 64 hex digits, note1… or 203.0.113.7"
             }));
         }
-        show(&command(Rule { key, event, address, ..empty }), output, global)
+        Ok(Rule { key, event, address, ..empty })
     }
 }
 

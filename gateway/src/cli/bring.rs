@@ -3,24 +3,27 @@
 use clap::Args;
 use serde_json::json;
 
-use super::{Failure, GlobalArgs, Outcome, Printed, Session, print, sync};
+use super::{Failure, GlobalArgs, Outcome, Previewed, Session, print, sync};
 use crate::{
     commands::{
-        Command,
-        owner::{OwnerAdd, TIMELINE_HINT, bring::parts},
+        Command, arguments,
+        owner::{
+            OwnerAdd, TIMELINE_HINT,
+            bring::{OwnerBring, parts},
+        },
         sync::RelaySync,
         topic,
     },
     pipeline::rights::OPENED_FOR_OWNER,
-    protocol::{TopicName, normal_url},
+    protocol::TopicName,
 };
 
 #[derive(Args)]
 pub struct BringArgs {
     #[command(flatten)]
-    owner: Printed<OwnerAdd>,
+    owner: Previewed<OwnerAdd>,
     /// Relays that have the events, e.g. wss://relay.example.org
-    #[arg(value_name = "RELAY", required = true)]
+    #[arg(value_name = "RELAY", required = true, value_parser = arguments::RELAY)]
     relays: Vec<String>,
     /// Share the owner's profile, follows, relay lists and posts in this topic
     #[arg(long, value_name = "NAME", value_parser = topic::name)]
@@ -28,11 +31,15 @@ pub struct BringArgs {
 }
 
 pub(super) fn run(args: BringArgs, global: &GlobalArgs) -> Outcome {
-    let BringArgs { owner: Printed { command: add, output }, relays, topic } = args;
-    let relays: Option<Vec<_>> = relays.iter().map(|url| normal_url(url)).collect();
-    let relays = relays
-        .ok_or_else(|| Failure::usage("not a relay URL; write it like wss://relay.example.org"))?;
-    Session::open_for::<OwnerAdd>(global)?.ask(&add)?;
+    let BringArgs { owner: Previewed { command: add, flags }, relays, topic } = args;
+    let (running, output) = (Session::open_for::<OwnerAdd>(global)?, flags.output);
+    if !flags
+        .ask(&running, &OwnerBring { key: add.key, relays: relays.clone(), topic: topic.clone() })?
+    {
+        return Ok(());
+    }
+
+    running.ask(&add)?;
     if !output.json {
         eprintln!("{} is an owner\n{OPENED_FOR_OWNER}", add.key.npub());
     }

@@ -10,8 +10,7 @@ use crate::{
         config_file::{ConfigSources, GatewaySources, not_applied},
         status::ConfigReload,
     },
-    config::Sources,
-    files,
+    config::{Sources, is_same_file},
     permissions::Trust,
 };
 
@@ -24,11 +23,38 @@ pub(super) struct ConfigEditor {
 }
 
 impl ConfigEditor {
+    /// Finds the file, and warns if a change would also apply to another gateway.
     pub fn open(global: &GlobalArgs) -> Outcome<Self> {
+        let editor = Self::find(global)?;
+        let data_dir = &editor.session.data_dir;
+
+        let (file, last) = (editor.sources.path(), editor.as_it_ran().path());
+        if let Some(last) = last.filter(|last| Some(last) != file.as_ref()) {
+            eprintln!(
+                "warning: this gateway last ran with {}; to change that file, use --config",
+                last.display()
+            );
+        }
+        if let Some(warning) = editor.sources.sharing_warning(data_dir) {
+            eprintln!("warning: {warning}");
+        }
+        Ok(editor)
+    }
+
+    /// The sources of the running gateway, or else of its last start.
+    pub fn as_it_ran(&self) -> Sources {
+        if self.is_live {
+            self.sources.clone()
+        } else {
+            self.sources.as_last_started(&self.session.data_dir)
+        }
+    }
+
+    pub fn find(global: &GlobalArgs) -> Outcome<Self> {
         let session = Session::connect(session::data_dir(global)?)?;
         let own = global.sources(Overrides::default());
         if !session.runtime().block_on(session.is_answering()) {
-            return Ok(Self { session, sources: own, is_live: false });
+            return Ok(Self { session, sources: global.stopped_sources(), is_live: false });
         }
         let GatewaySources { file, flags, variables } = session.ask(&ConfigSources {})?;
         let is_same = own.path().zip(file.as_deref()).is_some_and(|(a, b)| is_same_file(&a, b));
@@ -44,7 +70,7 @@ impl ConfigEditor {
             variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         let data_dir = Some(session.data_dir.clone());
         let file = if is_same { own.path() } else { file };
-        let sources = Sources { file, data_dir, flags, environment, ..Sources::default() };
+        let sources = Sources { file, data_dir, flags, environment, ..own };
         Ok(Self { session, sources, is_live: true })
     }
 
@@ -60,10 +86,4 @@ impl ConfigEditor {
         let reloaded = self.is_live.then(|| self.session.ask(&ConfigReload {})).transpose();
         reloaded.map_err(|failure| Failure::Refused(not_applied(&failure.to_string())))
     }
-}
-
-/// The files need not exist.
-fn is_same_file(one: &Path, absolute: &Path) -> bool {
-    std::path::absolute(one).is_ok_and(|one| one == absolute)
-        || files::identity(one).is_some_and(|one| Some(one) == files::identity(absolute))
 }

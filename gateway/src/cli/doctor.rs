@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{Failure, Outcome, Output, Session};
 use crate::{
     commands::{
-        Command as _,
+        Command as _, lost_files,
         problem::ProblemList,
         status::{Checked, Doctor, GatewayStatus, Status, check_database},
     },
@@ -74,7 +74,14 @@ pub(super) fn run(loaded: &Loaded, output: Output) -> Outcome {
         // A running gateway checks it itself. Root would create files beside it that the service cannot use.
         let may_open = matches!(examined, Examined::Stopped)
             && !config::system::is_foreign_to_root(&loaded.data_dir);
-        if may_open { Some(check_database(&loaded.data_dir).await.0) } else { None }
+        let mut checks = Vec::new();
+        if may_open {
+            checks.push(check_database(&loaded.data_dir).await.0);
+            checks.extend(lost_files::check(
+                lost_files::count(&loaded.data_dir, &loaded.config.files).await,
+            ));
+        }
+        checks
     };
     let (mut checks, secrets, database, url) = session.runtime().block_on(async {
         tokio::join!(

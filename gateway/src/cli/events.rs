@@ -1,7 +1,8 @@
-//! `nostr-gateway export`, `scan` and `delete`: commands for stored events.
+//! `nostr-gateway export` and `scan`: commands that print stored events.
 
 use std::{
-    io::{self, IsTerminal},
+    fs::File,
+    io::{self, IsTerminal, Read},
     path::{Path, PathBuf},
 };
 
@@ -9,21 +10,24 @@ use clap::Args;
 use serde_json::json;
 
 use super::{
-    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, Printed, Session,
-    event_file::output::EventOutput, session,
+    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, Overrides, Printed, Session,
+    event_file::output::EventOutput, preview, session,
 };
 use crate::{
-    clock::unix_now,
+    audit,
     commands::{
         LongCommand,
-        events::{self, Delete, Export, Listed, NO_WORDS, Scan},
-        times, topic,
+        events::{Export, Listed, Scan},
+        format::size,
+        preview::Preview,
     },
-    pipeline::PeerId,
+    config, files,
     plural::pluralize,
-    protocol::TopicName,
+    secrets,
     store::sqlite,
 };
+
+const SQLITE_HEAD: &[u8] = b"SQLite format 3\0";
 
 #[derive(Args)]
 pub struct ExportArgs {
@@ -34,45 +38,12 @@ pub struct ExportArgs {
     export: Printed<Export>,
 }
 
-#[derive(Debug, Args)]
-pub struct DeleteArgs {
-    /// A NIP-01 filter, e.g. '{"authors":["…"]}'. With "limit", only that many of the newest events
-    #[arg(value_name = "FILTER", required_unless_present_any = ["older_than", "peer"])]
-    pub filter: Option<String>,
-    /// Only events older than this, e.g. 90d or 52w
-    #[arg(long, value_name = "AGE", value_parser = times::seconds)]
-    pub older_than: Option<u64>,
-    /// Only events of this topic; they are deleted from all topics
-    #[arg(long, value_name = "NAME", value_parser = topic::name)]
-    pub topic: Option<TopicName>,
-    /// Only events that this peer delivered in public topics: its endpoint id. Only those of strangers, unless the
-    /// filter names authors
-    #[arg(long, value_name = "ID", value_parser = peer)]
-    pub peer: Option<String>,
-    /// Delete without asking
-    #[arg(long)]
-    pub yes: bool,
-    /// Only print the number of events
-    #[arg(long, conflicts_with = "yes")]
-    pub dry_run: bool,
-    #[command(flatten)]
-    pub output: Output,
-}
-
-fn peer(text: &str) -> Result<String, &'static str> {
-    let why = "not a peer; write the 64 hex digits of its endpoint id";
-    PeerId::parse(text).map(|peer| peer.to_string()).ok_or(why)
-}
-
 pub fn export(args: &ExportArgs, global: &GlobalArgs) -> Outcome {
     let file = args.file.as_deref().filter(|file| *file != Path::new("-"));
-    if let Some(file) = file
-        && sqlite::is_live(&session::data_dir(global)?, file)
-    {
-        let why =
-            format!("{} is the database of this gateway; choose another file", file.display());
-        return Err(Failure::usage(why));
+    if let Some(file) = file {
+        check_replaced(file, args.export.output, global)?;
     }
+
     // Programs get the events byte for byte as they are stored.
     let escapes = file.is_none() && io::stdout().is_terminal();
     let reply = list(&args.export, ["exporting", "exported"], file, escapes, global)?;
@@ -84,6 +55,41 @@ pub fn export(args: &ExportArgs, global: &GlobalArgs) -> Outcome {
         );
     }
     Err(Failure::Reported(1))
+}
+
+/// Refuses to replace the gateway's own files and backups. Scripts replace their last export, so of any other
+/// file it only says so.
+fn check_replaced(file: &Path, output: Output, global: &GlobalArgs) -> Outcome {
+    let refuse = |what: &str| {
+        Err(Failure::usage(format!("{} is {what}; choose another file", file.display())))
+    };
+    let data_dir = session::data_dir(global)?;
+    if sqlite::is_live(&data_dir, file) {
+        return refuse("the database of this gateway");
+    }
+    let Some(found) = file.metadata().ok().filter(|found| found.is_file() && found.len() > 0)
+    else {
+        return Ok(());
+    };
+
+    let sources = global.sources(Overrides::default());
+    let mut own = secrets::watched_files(&config::one(&sources, "secrets"), &data_dir);
+    own.extend([data_dir.join("grants.toml"), data_dir.join(audit::FILE_NAME)]);
+    own.extend(sources.path());
+    if own.iter().any(|own| files::identity(own) == files::identity(file)) {
+        return refuse("a file that this gateway needs");
+    }
+
+    let mut head = [0; SQLITE_HEAD.len()];
+    if File::open(file).and_then(|mut file| file.read_exact(&mut head)).is_ok()
+        && head == SQLITE_HEAD
+    {
+        return refuse("a backup, or another database");
+    }
+
+    let action = format!("replaces the file {}, which has {}", file.display(), size(found.len()));
+    preview::mention(&Preview::of(action), output);
+    Ok(())
 }
 
 pub fn scan(args: &Printed<Scan>, global: &GlobalArgs) -> Outcome {
@@ -117,7 +123,8 @@ fn list<C: Args + LongCommand<Step = Listed>>(
     let reply = session.follow(command, |step| {
         let events = step.events.unwrap_or_default();
         count += events.len() as u64;
-        bar.set(count, 0);
+        let (position, total) = step.position.zip(step.of).unwrap_or((count, 0));
+        bar.set(position, total);
         let lines = String::from_iter(events.iter().flat_map(|event| [event, "\n"]));
         let written =
             if escapes { out.write(&crate::terminal::escape(&lines)) } else { out.write(&lines) };
@@ -136,88 +143,4 @@ fn list<C: Args + LongCommand<Step = Listed>>(
         eprintln!("{done} {}", pluralize(count, "event", "events"));
     }
     Ok(reply)
-}
-
-pub fn delete(args: DeleteArgs, global: &GlobalArgs) -> Outcome {
-    let DeleteArgs { filter, older_than, topic, peer, yes, dry_run, output } = args;
-    let filter = build_filter(filter.as_deref(), older_than)?;
-    let session = Session::open_for::<Delete>(global)?;
-    let matches = session
-        .ask(&Scan {
-            filter: filter.clone(),
-            topic: topic.clone(),
-            count: true,
-            peer: peer.clone(),
-            waiting: true,
-        })?
-        .number();
-    let mut deleted = 0;
-    if !dry_run && matches > 0 {
-        if !yes {
-            confirm(&session, matches)?;
-        }
-        let mut bar = Bar::counting("deleting", output.shows_progress());
-        let reply = session.follow(&Delete { filter, topic, peer }, |step| {
-            bar.set(step.deleted, matches);
-            Ok(())
-        });
-        deleted = reply?.deleted;
-    }
-    output.print(json!({ "matches": matches, "deleted": deleted }), || {
-        if dry_run {
-            format!("{}; nothing was deleted\n", matching(matches))
-        } else {
-            format!("deleted {}\n", pluralize(deleted, "event", "events"))
-        }
-    })
-}
-
-/// The filter as JSON, limited to events of this age.
-fn build_filter(filter: Option<&str>, older_than: Option<u64>) -> Outcome<String> {
-    let mut filter = events::filter(filter.unwrap_or("{}")).map_err(Failure::Refused)?;
-    if filter.words().is_some() {
-        return Err(Failure::usage(NO_WORDS));
-    }
-    if let Some(age) = older_than {
-        let before = unix_now().saturating_sub(age).saturating_sub(1);
-        filter.until = Some(filter.until.map_or(before, |until| until.min(before)));
-    }
-    serde_json::to_string(&filter).map_err(Failure::usage)
-}
-
-fn matching(count: u64) -> String {
-    pluralize(count, "event matches", "events match")
-}
-
-/// Asks for confirmation. Without a terminal, it says which flags to use.
-fn confirm(session: &Session, matches: u64) -> Outcome {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        let why = format!("{}; use --yes to delete, or --dry-run to only count", matching(matches));
-        return Err(Failure::usage(why));
-    }
-    let question = format!("Permanently delete {}?", pluralize(matches, "event", "events"));
-    if session.confirm(&question)? { Ok(()) } else { Err(Failure::usage("nothing was deleted")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_age_only_narrows_the_filter() {
-        let until = |filter, age| {
-            let chosen: serde_json::Value =
-                serde_json::from_str(&build_filter(filter, age).unwrap()).unwrap();
-            chosen["until"].as_u64()
-        };
-        assert_eq!(until(Some(r#"{"until":5}"#), None), Some(5));
-        assert_eq!(until(Some(r#"{"until":5}"#), Some(60)), Some(5));
-        let now = unix_now();
-        let before = until(Some(r#"{"kinds":[1]}"#), Some(60)).unwrap();
-        assert!((now - 62..=now - 60).contains(&before), "{before}");
-        assert!(until(None, Some(0)).unwrap() <= now);
-        assert!(
-            build_filter(Some("{"), None).is_err() && build_filter(Some("[]"), Some(1)).is_err()
-        );
-    }
 }

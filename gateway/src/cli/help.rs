@@ -21,13 +21,38 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Other", &["bench", "completions", "man-pages", "help"]),
 ];
 
-/// Replaces the list of commands in the help.
+const DAILY: &[&str] = &[
+    "run",
+    "status",
+    "open",
+    "doctor",
+    "config",
+    "autostart",
+    "topic",
+    "upstream",
+    "timeline",
+    "plugin",
+    "scan",
+    "backup",
+];
+
+/// Lists all commands, for `--help`.
 pub(super) fn with_groups(command: Command) -> Command {
+    with_lists(command, GROUPS)
+}
+
+/// Lists those of daily use, for `-h`.
+pub(super) fn with_daily_commands(command: Command) -> Command {
+    with_lists(command, &[("Commands", DAILY)])
+        .after_help("`nostr-gateway --help` lists all commands.")
+}
+
+fn with_lists(command: Command, groups: &[(&str, &[&str])]) -> Command {
     let style = *command.get_styles().get_header();
     let mut template =
         format!("{{about-with-newline}}\n{style}First steps:{style:#}\n{FIRST_STEPS}\n");
     template += "{usage-heading} {usage}\n\n";
-    for (heading, names) in GROUPS {
+    for (heading, names) in groups {
         // Clap renders each list, so that it has the usual colors and fits the terminal.
         let list = command
             .clone()

@@ -1,6 +1,7 @@
 //! `nostr-gateway import`: imports events from a file.
 
 mod chunks;
+mod dry_run;
 mod expansion;
 mod resume;
 
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::{
-    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, print,
+    Bar, Failure, GlobalArgs, INTERRUPTED, Outcome, Output, PreviewFlags, print,
     run::StopSignal,
     session::{self, Missing, Session},
 };
@@ -65,7 +66,7 @@ pub struct ImportArgs {
     #[arg(long)]
     pub skip_undecided: bool,
     #[command(flatten)]
-    pub output: Output,
+    pub flags: PreviewFlags,
 }
 
 /// The result of an import, or of a chunk of it.
@@ -94,7 +95,8 @@ enum ImportStop {
 }
 
 pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
-    let ImportArgs { file, topics, no_topics, budget, resume, skip_undecided, output } = args;
+    let ImportArgs { file, topics, no_topics, budget, resume, skip_undecided, flags } = args;
+    let output = flags.output;
     let topics = (no_topics || !topics.is_empty()).then_some(topics);
     if sqlite::is_live(&session::data_dir(global)?, &file) {
         return Err(Failure::usage(format!(
@@ -107,10 +109,20 @@ pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
     if resume && (opened.is_none() || !file.is_file()) {
         return Err(Failure::usage("--resume needs a file, not standard input or a pipe"));
     }
-    let session = Session::open(global, Import::NEEDS, Missing::Create)?;
+    let session = Session::open(global, flags.needs(Import::NEEDS), Missing::Create)?;
     let mark = ImportCheckpoint::new(&session.data_dir, &file, topics.clone(), budget);
     let (begin, refused_before) =
         if resume { mark.read().map_err(Failure::other)? } else { Default::default() };
+
+    let command = Import { events: String::new(), first: 0, topics: topics.clone(), budget };
+    if flags.dry_run {
+        let reader = ChunkReader::open(opened, &file, begin).map_err(unreadable)?;
+        return flags
+            .announce(&dry_run::preview(&session, &command, reader, bytes, output)?)
+            .map(drop);
+    }
+    flags.ask(&session, &command)?;
+
     let mut bar = Bar::bytes("importing", output.shows_progress());
     let progress = move |offset| bar.set(offset, bytes);
     let (parts, read) = mpsc::channel(1);
@@ -137,6 +149,9 @@ pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
         Ok(_) => session.runtime().block_on(importing.run(read, begin, progress)),
         Err(error) => (ImportTotals::default(), Some(ImportStop::Reading(error))),
     };
+    if !output.json && sum.counts.touched.count > 0 {
+        eprintln!("stored, or added to a topic: {}", sum.counts.touched);
+    }
     let at_once = matches!(broken, Some(ImportStop::AtOnce));
     let outcome = print_result(&sum, broken, &file, begin, &mark, output);
     if at_once {
@@ -348,6 +363,7 @@ impl ImportTotals {
         let counts = &mut self.counts;
         counts.added += more.added;
         counts.known += more.known;
+        counts.touched.add(more.touched);
         counts.expired += more.expired;
         counts.isolated += more.isolated;
         counts.not_joined.add(more.not_joined.events, more.not_joined.topics);

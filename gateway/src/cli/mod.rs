@@ -22,11 +22,14 @@ mod bring;
 mod config_editor;
 mod config_set;
 mod control_client;
+mod delete;
 mod demo;
 mod doctor;
 mod event_file;
 mod events;
 mod failure;
+mod global_args;
+mod guesses;
 mod help;
 mod import;
 mod logging;
@@ -36,6 +39,7 @@ mod output;
 mod owner;
 mod phone;
 mod plugin;
+mod preview;
 mod problem;
 mod proxy;
 #[cfg(test)]
@@ -68,10 +72,12 @@ use crate::{
         rules::{Allow, Ban, Banned, Unallow, Unban},
         status::{ConfigReload, Peers},
     },
-    config::{self, Flags, Loaded, Sources},
+    config::{self, Flags},
 };
 use failure::{Failure, INTERRUPTED, Outcome, USAGE};
+pub use global_args::GlobalArgs;
 use output::{Bar, Output, Printed, print, print_reply, show};
+use preview::{PreviewFlags, Previewed};
 use session::Session;
 
 /// A local Nostr relay that shares events with other gateways over peer-to-peer topics.
@@ -90,19 +96,6 @@ struct Cli {
     pub global_args: GlobalArgs,
     #[command(subcommand)]
     pub command: Command,
-}
-
-#[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "Global options")]
-pub struct GlobalArgs {
-    /// The configuration file [default: config.toml in the user's configuration directory, if there
-    /// is one] [env: NOSTR_GATEWAY_CONFIG]
-    #[arg(long, global = true, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Directory of the database, keys and control socket [default: the user's data directory] [env:
-    /// NOSTR_GATEWAY_DATA_DIR]
-    #[arg(long, global = true, value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
 }
 
 #[derive(Subcommand)]
@@ -143,7 +136,7 @@ enum Command {
     /// Add a stored event to a topic, even if the event is private or local
     ///
     /// In a public topic, everyone can read it, and this cannot be undone. With or without a running gateway.
-    Share(Printed<Share>),
+    Share(Previewed<Share>),
     /// Tell the running gateway which keys are yours
     ///
     /// Events of owners are shared at once, never evicted, and not rejected by plugins. Previous versions of
@@ -162,7 +155,7 @@ enum Command {
     #[command(subcommand)]
     Timeline(timeline::TimelineCommand),
     /// Add, remove, show, pause and resume streams from and to other relays
-    #[command(subcommand)]
+    #[command(subcommand, visible_alias = "bridge")]
     Upstream(upstream::UpstreamCommand),
     /// Manage plugins
     ///
@@ -187,7 +180,7 @@ enum Command {
     /// Show a hidden event and its reposts again
     ///
     /// If a plugin has hidden it, plugins cannot hide it again. With or without a running gateway.
-    Unhide(Printed<Unhide>),
+    Unhide(Previewed<Unhide>),
     /// List hidden events with topic, moderator and reason
     ///
     /// With or without a running gateway.
@@ -243,7 +236,7 @@ enum Command {
     ///
     /// Includes events that are held for review or for a job. Other gateways and relays cannot bring them back; publishing or importing one again does. Copies
     /// elsewhere are not deleted. With or without a running gateway. Exit code 2: not confirmed.
-    Delete(events::DeleteArgs),
+    Delete(delete::DeleteArgs),
     /// Show what retention would remove, without removing it
     ///
     /// Applies expiration, [[retention]] and storage.max_bytes of this command's configuration, so --config
@@ -261,16 +254,18 @@ enum Command {
     Sync(sync::SyncArgs),
     /// Back up the gateway to one file, even while it runs
     ///
-    /// Contains the database, the files of private topics,
-    /// the plugins in the data directory, their grants, and the encrypted secrets
-    /// without their key. Not the configuration file or secrets in a keyring. With or without a running
-    /// gateway; a running one writes the file itself.
+    /// Contains the database, the files of private topics, the plugins in the data directory, their grants, and the
+    /// encrypted secrets without their key. Only --with-key adds the configuration, and secrets in a keyring. With or
+    /// without a running gateway; a running one writes the file itself.
     Backup(Printed<Backup>),
     /// Restore a backup, with or without a running gateway
     ///
     /// The backup is verified first. Nothing is deleted: with --force, existing data is moved aside. A
     /// running gateway then restarts itself with the backup, and the command waits until it is ready. Events
     /// newer than the backup, including those acknowledged until the restart, are moved aside too.
+    ///
+    /// Writes the backup's configuration only where there is none. Exit code 1 also if the data is restored, but
+    /// the gateway cannot start, for example without its key.
     Restore(Printed<Restore>),
     /// Build a new database from what can be read of a damaged one
     ///
@@ -410,14 +405,7 @@ pub fn main() -> ExitCode {
     let Cli { global_args, command } = match Cli::try_parse() {
         Ok(cli) => cli,
         // This includes --help and --version, which clap prints to standard output.
-        Err(error) => {
-            // Parsed again, so that other commands do not spend time on the layout of the help.
-            let error = help::with_groups(Cli::command()).try_get_matches().err().unwrap_or(error);
-            let code = u8::try_from(error.exit_code()).unwrap_or(USAGE);
-            // It fails when the terminal has been closed; then the error cannot be shown.
-            let _ = error.print();
-            return ExitCode::from(code);
-        }
+        Err(error) => return print_usage(error),
     };
     #[cfg(unix)]
     if creates_gateway_files(&command) {
@@ -430,6 +418,28 @@ pub fn main() -> ExitCode {
     dispatch(command, &global_args)
         .err()
         .map_or(ExitCode::SUCCESS, |failure| failure.report().into())
+}
+
+/// Prints the help, or what is wrong with the command line.
+fn print_usage(error: clap::Error) -> ExitCode {
+    if let Some(answer) = guesses::answer(&error) {
+        eprintln!("{answer}");
+        return ExitCode::from(USAGE);
+    }
+
+    if error.to_string().contains("nsec1") {
+        eprintln!("one argument is a secret key; no command needs your nsec, so use your npub");
+        return ExitCode::from(USAGE);
+    }
+
+    // Parsed again, so that other commands do not spend time on the layout of the help.
+    let wants_all = std::env::args_os().any(|word| word == "--help" || word == "help");
+    let layout = if wants_all { help::with_groups } else { help::with_daily_commands };
+    let error = layout(Cli::command()).try_get_matches().err().unwrap_or(error);
+    let code = u8::try_from(error.exit_code()).unwrap_or(USAGE);
+    // It fails when the terminal has been closed; then the error cannot be shown.
+    let _ = error.print();
+    ExitCode::from(code)
 }
 
 fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
@@ -466,7 +476,7 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
         Command::Import(args) => import::import(args, global),
         Command::Export(args) => events::export(&args, global),
         Command::Scan(args) => events::scan(&args, global),
-        Command::Delete(args) => events::delete(args, global),
+        Command::Delete(args) => delete::run(args, global),
         Command::Retention(args) => retention::run(&args, global),
         Command::Sync(args) => sync::run(args, global),
         Command::Backup(args) => backup::backup(args, global),
@@ -488,10 +498,8 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
             print(&config::show(&global.load(args.overrides)?))
         }
         Command::Config(ConfigCommand::Default) => print(config::DEFAULT_TOML),
-        Command::Config(ConfigCommand::Set(args)) => {
-            config_set::run(&args.target, Some(&args.value), global)
-        }
-        Command::Config(ConfigCommand::Unset(args)) => config_set::run(&args, None, global),
+        Command::Config(ConfigCommand::Set(args)) => config_set::set(&args, global),
+        Command::Config(ConfigCommand::Unset(args)) => config_set::unset(&args, global),
         Command::Config(ConfigCommand::Reload(output)) => show(&ConfigReload {}, output, global),
         Command::Config(ConfigCommand::Path) => {
             print(&match global.sources(Overrides::default()).path() {
@@ -500,15 +508,5 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
                 None => "none: this user has no home directory\n".to_owned(),
             })
         }
-    }
-}
-
-impl GlobalArgs {
-    fn sources(&self, overrides: Overrides) -> Sources {
-        Sources::of_process(self.config.clone(), self.data_dir.clone(), overrides.into())
-    }
-
-    fn load(&self, overrides: Overrides) -> Outcome<Loaded> {
-        config::load(&self.sources(overrides)).map_err(Failure::usage)
     }
 }

@@ -43,7 +43,10 @@ impl<C: Args + Command> Printed<C> {
 
 /// Runs a command and prints its reply.
 pub fn show<C: Command>(command: &C, output: Output, global: &GlobalArgs) -> Outcome {
-    let session = Session::open_for::<C>(global)?;
+    show_in(&Session::open_for::<C>(global)?, command, output)
+}
+
+pub(super) fn show_in<C: Command>(session: &Session, command: &C, output: Output) -> Outcome {
     let reply = session.ask_json(command)?;
     if output.json {
         print(&format!("{reply}\n"))

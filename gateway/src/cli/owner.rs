@@ -2,11 +2,14 @@
 
 use clap::{Args, Subcommand};
 
-use super::{GlobalArgs, Outcome, Output, Printed, bring, show};
+use super::{GlobalArgs, Outcome, Output, Previewed, Printed, bring, show};
 use crate::{
-    commands::owner::{
-        InboxOff, InboxOn, KeyParser, OwnerAdd, OwnerList, OwnerRemove,
-        lists::{Lists, RestoreList},
+    commands::{
+        arguments,
+        owner::{
+            InboxOff, InboxOn, OwnerAdd, OwnerList, OwnerRemove,
+            lists::{Lists, RestoreList},
+        },
     },
     protocol::PublicKey,
 };
@@ -16,7 +19,7 @@ pub enum OwnerCommand {
     /// Add an owner, now and after every restart
     Add(Printed<OwnerAdd>),
     /// Remove an owner and close their inbox; retention then applies to their events
-    Remove(Printed<OwnerRemove>),
+    Remove(Previewed<OwnerRemove>),
     /// List the owners and their inboxes
     List(Output),
     /// Add an owner, and copy their profile, lists, notes and mentions from relays
@@ -42,7 +45,7 @@ pub enum InboxCommand {
     /// The card is valid for 180 days. Run this again to renew it.
     On(Printed<InboxOn>),
     /// Close an inbox, and print the request that withdraws its card
-    Off(Printed<InboxOff>),
+    Off(Previewed<InboxOff>),
 }
 
 pub fn inbox(command: InboxCommand, global: &GlobalArgs) -> Outcome {
@@ -57,7 +60,7 @@ pub struct ListsArgs {
     #[command(subcommand)]
     command: Option<ListsCommand>,
     /// Whose lists, if there are several owners
-    #[arg(long, global = true, value_name = "NPUB", value_parser = KeyParser)]
+    #[arg(long, global = true, value_name = "NPUB", value_parser = arguments::KEY)]
     owner: Option<PublicKey>,
     /// Print JSON
     #[arg(long, global = true)]

@@ -17,12 +17,15 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{Failure, GlobalArgs, Outcome, Output, Overrides, Session, session};
+use super::{Failure, GlobalArgs, Outcome, Output, PreviewFlags, Session, session};
 use crate::{
     audit::{Actor, Audit},
-    commands::plugin::{
-        PluginForget, PluginLift, PluginList, PluginLog, PluginRescan, PluginShow, Plugins,
-        choices::VersionChange, details, requirements, state, table_of,
+    commands::{
+        plugin::{
+            PluginForget, PluginLift, PluginList, PluginLog, PluginRescan, PluginShow, Plugins,
+            choices::VersionChange, details, requirements, state, table_of,
+        },
+        preview::Preview,
     },
     permissions::Trust,
     plugins::{
@@ -86,6 +89,9 @@ pub enum PluginCommand {
         /// Keep its stored data, in case it is installed again
         #[arg(long)]
         keep_data: bool,
+        /// Only say what would be destroyed
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Enable a plugin, or end its quarantine
     Enable {
@@ -185,8 +191,12 @@ pub(super) fn run(command: PluginCommand, global: &GlobalArgs) -> Outcome {
             ));
         }
         PluginCommand::Config(args) => return settings::run(&args, &dirs()?),
-        PluginCommand::Remove { plugin, keep_data } => {
-            (dirs()?.remove(&plugin.id, keep_data), plugin.output)
+        PluginCommand::Remove { plugin, keep_data, dry_run } => {
+            let (dirs, flags) = (dirs()?, PreviewFlags { dry_run, output: plugin.output });
+            if !flags.announce(&dirs.preview_of_removal(&plugin.id, keep_data))? {
+                return Ok(());
+            }
+            (dirs.remove(&plugin.id, keep_data), plugin.output)
         }
         PluginCommand::Enable { plugin, grant } => {
             (dirs()?.enable(&plugin.id, &grant), plugin.output)
@@ -231,10 +241,9 @@ impl PluginDirs {
         let data_dir = session::data_dir(global)?;
         let session = Session::connect(data_dir.clone())?;
         let (dir, running) = match session.ask(&PluginList {}) {
-            Err(Failure::NotRunning(_)) => (
-                plugins::dir(&global.load(Overrides::default())?.config.plugins, &data_dir).0,
-                None,
-            ),
+            Err(Failure::NotRunning(_)) => {
+                (plugins::dir(&global.load_stopped()?.config.plugins, &data_dir).0, None)
+            }
             reply => (reply?.dir, Some(session)),
         };
         // It can be outside the data directory (plugins.dir).
@@ -290,6 +299,16 @@ impl PluginDirs {
             text += &format!("\nno gateway is running in {}\n", self.data_dir.display());
         }
         Ok(CommandOutput { json: json!(plugin), text })
+    }
+
+    fn preview_of_removal(&self, id: &str, keep_data: bool) -> Preview {
+        let Ok(Some(folder)) = installed::find(&self.dir, id) else { return Preview::default() };
+        Preview::of(format!("deletes {}, with the plugin's settings and lists", folder.display()))
+            .note_if(
+                !keep_data,
+                "its stored data and downloads are deleted, too; `plugin disable` keeps all",
+            )
+            .note("what it hides is shown again, and streams may send that")
     }
 
     fn remove(&self, id: &str, keep_data: bool) -> Result<CommandOutput, CommandFailure> {

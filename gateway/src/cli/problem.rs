@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::{GlobalArgs, Outcome, Output, Printed, show};
+use super::{GlobalArgs, Outcome, Output, Previewed, show};
 use crate::commands::problem::{ProblemDismiss, ProblemList, ProblemRetry};
 
 #[derive(Subcommand)]
@@ -10,9 +10,9 @@ pub enum ProblemCommand {
     /// List the problems of the running gateway, as status does in its first lines
     List(Output),
     /// Queue failed deliveries again
-    Retry(Printed<ProblemRetry>),
+    Retry(Previewed<ProblemRetry>),
     /// Take a problem about the past off the list, until it happens again
-    Dismiss(Printed<ProblemDismiss>),
+    Dismiss(Previewed<ProblemDismiss>),
 }
 
 pub(super) fn run(command: ProblemCommand, global: &GlobalArgs) -> Outcome {

@@ -7,9 +7,12 @@ use clap::{
 
 use super::{GlobalArgs, Outcome, Output, print_reply, session::Session};
 use crate::{
-    commands::{refused::Refused, times::moment},
+    commands::{
+        arguments::{self, moment},
+        refused::Refused,
+    },
     pipeline::refusals::Cause,
-    protocol::{EventId, PublicKey},
+    protocol::{EventId, PublicKey, input},
 };
 
 #[derive(Debug, Args)]
@@ -18,10 +21,10 @@ pub struct RefusedArgs {
     #[arg(long, value_name = "TIME", value_parser = moment)]
     since: Option<u64>,
     /// Only events of this author: npub1… or 64 hex digits
-    #[arg(long, value_name = "KEY", value_parser = author)]
+    #[arg(long, value_name = "KEY", value_parser = arguments::KEY)]
     author: Option<PublicKey>,
     /// Only this event: note1…, nevent1… or 64 hex digits
-    #[arg(long, value_name = "ID", value_parser = event_id)]
+    #[arg(long, value_name = "ID", value_parser = input::event_id)]
     id: Option<EventId>,
     /// Only refusals with this cause
     #[arg(long, value_name = "CAUSE", value_parser = cause())]
@@ -31,14 +34,6 @@ pub struct RefusedArgs {
     limit: u64,
     #[command(flatten)]
     output: Output,
-}
-
-fn author(text: &str) -> Result<PublicKey, &'static str> {
-    PublicKey::from_text(text).ok_or("write npub1… or 64 hex digits")
-}
-
-fn event_id(text: &str) -> Result<EventId, &'static str> {
-    EventId::from_text(text).ok_or("write note1…, nevent1… or 64 hex digits")
 }
 
 fn cause() -> impl TypedValueParser<Value = Cause> {

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{Failure, GlobalArgs, Outcome, Output, Overrides, print};
+use super::{Failure, GlobalArgs, Outcome, Output, print};
 use crate::{
     clock::unix_now,
     commands::{format, topic::all_moderators},
@@ -35,10 +35,13 @@ pub struct RetentionArgs {
 }
 
 pub(super) fn run(args: &RetentionArgs, global: &GlobalArgs) -> Outcome {
-    let (loaded, now) = (global.load(Overrides::default())?, unix_now());
+    let (loaded, now) = (global.load_stopped()?, unix_now());
     let forecast = forecast(&loaded, now).map_err(Failure::other)?;
     let file = loaded.file.map_or("the defaults".to_owned(), |file| file.display().to_string());
     eprintln!("using the limits of {file} and the environment, on {}", loaded.data_dir.display());
+    if let Some(fault) = loaded.config.storage.size_limit_fault() {
+        eprintln!("warning: {fault}");
+    }
     let causes = causes(&loaded.config, &forecast);
     if args.output.json {
         print(&format!("{:#}\n", to_json(&forecast, &causes, now)))
@@ -47,7 +50,7 @@ pub(super) fn run(args: &RetentionArgs, global: &GlobalArgs) -> Outcome {
     }
 }
 
-fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
+pub(super) fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
     let Loaded { config, data_dir, .. } = loaded;
     let database = data_dir.join("gateway.db");
     if !database.exists() && !replace::is_begun(data_dir) {

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::{Failure, GlobalArgs, Outcome, Output, Session, print_reply};
+use super::{Failure, GlobalArgs, Outcome, Output, PreviewFlags, Session, print_reply};
 use crate::{
     commands::{
         format::{joined, plain},
@@ -31,7 +31,7 @@ pub struct Ids {
     #[arg(value_name = "ID", required = true)]
     ids: Vec<String>,
     #[command(flatten)]
-    output: Output,
+    flags: PreviewFlags,
 }
 
 pub(super) fn run(command: ReviewCommand, global: &GlobalArgs) -> Outcome {
@@ -68,15 +68,18 @@ fn describe(HeldEvent { event, reason, topics, .. }: &HeldEvent) -> String {
     )
 }
 
-fn decide(Ids { ids, output }: Ids, approve: bool, global: &GlobalArgs) -> Outcome {
-    let (session, mut outcome) = (Session::open_for::<ReviewDecide>(global)?, Ok(()));
+fn decide(Ids { ids, flags }: Ids, approve: bool, global: &GlobalArgs) -> Outcome {
+    let (session, mut outcome) = (flags.open_for::<ReviewDecide>(global)?, Ok(()));
     for id in ids {
         let command = ReviewDecide { id, approve };
+        if !flags.ask(&session, &command)? {
+            continue;
+        }
         match session.ask(&command) {
             Err(failure @ Failure::Refused(_)) => {
                 outcome = Err(Failure::Reported(failure.report()))
             }
-            reply => print_reply(&command, &reply?, output)?,
+            reply => print_reply(&command, &reply?, flags.output)?,
         }
     }
     outcome

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Failure, INTERRUPTED, Outcome, USAGE, logging};
 use crate::{
-    app::App,
+    app::{App, restore::configuration},
     config::{self, Loaded, Sources},
     data_dir::{DataDir, network},
     log_queue,
@@ -65,16 +65,23 @@ async fn serve(
     mut handover: Handover,
 ) -> anyhow::Result<()> {
     let mut reload = ReloadSignal::new()?;
+    let data_dir = DataDir::open_to_run(&loaded.data_dir, after_restore.map(|_| LOCK_TIMEOUT))?;
+    let loaded = configuration::finish(&sources, data_dir.path()).await?.unwrap_or(loaded);
     if let Some(file) = loaded.file {
         sources.require_file(file);
     }
-    let data_dir = DataDir::open_to_run(&loaded.data_dir, after_restore.map(|_| LOCK_TIMEOUT))?;
+
     if let Some(insecure) = Trust::of_process().foreign_parent(data_dir.path()) {
         tracing::warn!("{insecure}");
     }
     if let Some(found) = network::find(data_dir.path()) {
         tracing::warn!("{found}; {}", network::ADVICE);
     }
+    if let Some(warning) = sources.sharing_warning(data_dir.path()) {
+        tracing::warn!("{warning}");
+    }
+
+    let (started_with, path) = (sources.clone(), data_dir.path().to_owned());
     let mut stop = StopSignal::new()?;
     let mut app = tokio::select! {
         app = App::start(loaded.config, sources, data_dir, after_restore, &mut handover) => app?,
@@ -83,6 +90,7 @@ async fn serve(
             return Ok(());
         }
     };
+    started_with.record_start(&path);
     app.announce();
     let backup = loop {
         tokio::select! {

@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::control_client::{exchange, is_answering};
 use super::{Failure, GlobalArgs, Outcome, Overrides, logging, run::StopSignal};
 use crate::{
-    app::Offline,
+    app::{Offline, restore::configuration},
     audit::Actor,
     commands::{self, AnyCommand, Command, Line, LongCommand, Needs, Reply},
     config,
@@ -106,12 +106,17 @@ impl Session {
                 data_dir.display()
             )));
         }
-        session.use_files(&global.load(Overrides::default())?.config, needs)?;
+        session.use_files(&global.stopped_sources(), &global.load_stopped()?.config, needs)?;
         Ok(session)
     }
 
     /// Locks the data directory, and runs further commands on its files, unless a gateway starts first.
-    pub fn use_files(&mut self, config: &config::Config, needs: Needs) -> Outcome {
+    pub fn use_files(
+        &mut self,
+        sources: &config::Sources,
+        config: &config::Config,
+        needs: Needs,
+    ) -> Outcome {
         let locked = loop {
             match lock(&self.data_dir) {
                 // Another process has locked it since the first check.
@@ -124,7 +129,11 @@ impl Session {
         };
         // An invalid RUST_LOG is ignored here; `run` reports it.
         let _ = logging::init_quietly();
-        let offline = self.runtime().block_on(Offline::start(config, locked, needs));
+        let offline = self.runtime().block_on(async {
+            let restored = configuration::finish(sources, &self.data_dir).await?;
+            Offline::start(restored.as_ref().map_or(config, |loaded| &loaded.config), locked, needs)
+                .await
+        });
         self.offline = Some(offline.map_err(|error| Failure::other(format!("{error:#}")))?);
         Ok(())
     }

@@ -4,11 +4,17 @@ use clap::{Args, ValueEnum};
 use serde_json::json;
 
 use super::{
-    Bar, Failure, GlobalArgs, Outcome, Output, print_reply,
+    Bar, Failure, GlobalArgs, Outcome, Output, PreviewFlags, print_reply,
     session::{Missing, Session},
 };
 use crate::{
-    commands::{Needs, events, sync::RelaySync, times::moment, topic},
+    commands::{
+        Needs,
+        arguments::{self, moment},
+        events,
+        sync::RelaySync,
+        topic,
+    },
     protocol::TopicName,
     upstream::one_time_sync::SyncCounts,
 };
@@ -27,7 +33,7 @@ pub enum Direction {
 #[derive(Debug, Args)]
 pub struct SyncArgs {
     /// The relay, e.g. wss://relay.example.org
-    #[arg(value_name = "URL")]
+    #[arg(value_name = "URL", value_parser = arguments::RELAY)]
     pub url: String,
     /// Direction of the transfer
     #[arg(long, value_enum, default_value_t)]
@@ -53,14 +59,17 @@ pub struct SyncArgs {
 
 pub fn run(args: SyncArgs, global: &GlobalArgs) -> Outcome {
     let SyncArgs { url, direction, filter, topic, since, dry_run, auth, output } = args;
-    let mut filter = events::filter(filter.as_deref().unwrap_or("{}")).map_err(Failure::Refused)?;
+    let mut filter = events::unlimited_selection(filter.as_deref())?;
     filter.since = filter.since.max(since);
     let (down, up, filter) =
         (direction != Direction::Up, direction != Direction::Down, Some(json!(filter).to_string()));
     let proxy = super::proxy::of_command(&url, global)?;
     let command = RelaySync { url, proxy, down, up, filter, topic, dry_run, auth, local: false };
-    let session =
-        Session::open(global, if auth { Needs::Key } else { Needs::Pipeline }, Missing::Create)?;
+    let pipeline = PreviewFlags { dry_run, output }.needs(Needs::Pipeline);
+    let session = Session::open(global, if auth { Needs::Key } else { pipeline }, Missing::Create)?;
+
+    // Its own dry run goes on, and compares with the relay.
+    PreviewFlags { dry_run: false, output }.ask(&session, &command)?;
     match transfer(&session, &command, output) {
         (counts, Ok(())) => print_reply(&command, &counts, output),
         (counts, failed) if counts.received + counts.sent + counts.not_taken == 0 => failed,

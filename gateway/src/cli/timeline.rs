@@ -59,7 +59,7 @@ fn turn_on(command: &TimelineOn, output: Output, global: &GlobalArgs) -> Outcome
         return Ok(());
     }
     let is_shown = true;
-    let mut bar = Bar::counting("fetching events", is_shown);
+    let mut bar = Bar::counting("fetching events from relays", is_shown);
     loop {
         sleep(PROGRESS_INTERVAL);
         let timeline = editor.session.ask(&TimelineStatus {})?;
@@ -67,6 +67,6 @@ fn turn_on(command: &TimelineOn, output: Output, global: &GlobalArgs) -> Outcome
             drop(bar);
             return print_reply(&TimelineStatus {}, &timeline, output);
         }
-        bar.set(timeline.new, 0);
+        bar.set(timeline.complete as u64, timeline.relays as u64);
     }
 }

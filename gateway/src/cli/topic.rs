@@ -1,18 +1,24 @@
 //! `nostr-gateway topic`: manages the topics of the running gateway.
 
-use std::io::{self, IsTerminal, Read};
+use std::{
+    fs,
+    io::{self, IsTerminal, Read},
+    path::Path,
+};
 
 use clap::Subcommand;
 use nostr_gateway_sys::text_encoding;
 use serde_json::json;
 
 use super::{
-    Failure, GlobalArgs, Outcome, Output, Printed, Session, output::Bar, print, print_reply, show,
+    Failure, GlobalArgs, Outcome, Output, Previewed, Printed, Session, output::Bar, print,
+    print_reply, show,
 };
 use crate::{
     commands::topic::*,
+    permissions,
     protocol::{
-        TopicName,
+        TopicName, input,
         private::{
             admin_key::AdminKey,
             invite::{Joinable, JoinableError, is_meant_as_invite},
@@ -24,6 +30,9 @@ use crate::{
 const KEEP_SECRET: &str = "Keep this key secret: it gives permanent control over the topic's \
                            membership. On another member or a new machine, run `nostr-gateway topic \
                            import-admin -` there.";
+
+/// Of a file or standard input with an invite.
+const MAX_INPUT_BYTES: u64 = 64 * 1024;
 
 #[derive(Subcommand)]
 pub enum TopicCommand {
@@ -38,7 +47,7 @@ pub enum TopicCommand {
     /// Leave a topic; its events stay stored
     ///
     /// A client's visit does not rejoin it (topics.join_on_visit) until you join it or restart the gateway.
-    Leave(Printed<TopicLeave>),
+    Leave(Previewed<TopicLeave>),
     /// List joined topics and their status
     List(Output),
     /// Show details of a topic
@@ -59,27 +68,27 @@ pub enum TopicCommand {
     /// A gateway lists the topics in its setting topics.listed.
     Discover(Output),
     /// Create an invite to a private topic
-    Invite(Printed<TopicInvite>),
+    Invite(Previewed<TopicInvite>),
     /// Show the members and guests of a private topic
     Members(Printed<TopicMembers>),
     /// Remove a member from a private topic at once
-    Remove(Printed<TopicRemove>),
+    Remove(Previewed<TopicRemove>),
     /// Resume a paused private topic, accepting the members that `topic members` shows
-    Confirm(Printed<TopicConfirm>),
+    Confirm(Previewed<TopicConfirm>),
     /// Let the notes of a private topic wait at relays, for members who are never online together
     ///
     /// With relays, it tries each and turns the mailbox on. Two are better than one. Without, it checks the relays and
     /// says whether the gateway can be stopped. Relays cannot read the mail, but learn IP addresses, times, sizes, and
     /// who exchanges mail with whom. Anyone who records it, and later steals a member's identity, can read it.
-    Mailbox(Printed<TopicMailbox>),
+    Mailbox(Previewed<TopicMailbox>),
     /// Let a guest, or a web client on this machine, use a private topic, at once and after every restart
     ///
     /// It can then read the whole topic, and write to it. `status` shows the sites that ask for this.
-    Allow(Printed<TopicAllow>),
+    Allow(Previewed<TopicAllow>),
     /// Undo allow, or dismiss the request of a web client
     Disallow(Printed<TopicDisallow>),
     /// Rotate the secret of a private topic
-    Rotate(Printed<TopicRotate>),
+    Rotate(Previewed<TopicRotate>),
     /// Print the admin key of a private topic, for a backup or another gateway
     ///
     /// Anyone with this key controls the topic's membership. It cannot be revoked.
@@ -99,6 +108,13 @@ pub fn run(command: TopicCommand, global: &GlobalArgs) -> Outcome {
             args.run(global)
         }
         TopicCommand::Join(Printed { mut command, output }) => {
+            if !command.force && has_invite(&command.topic) && !is_joined(&command.topic, global)? {
+                return Err(Failure::usage(format!(
+                    "this is a file with a link or an invite; to use it: nostr-gateway topic join - < {}\n\
+                     if it really is a topic's name, add --force",
+                    permissions::quoted(Path::new(&command.topic))
+                )));
+            }
             command.topic = name_or_invite(command.topic).map_err(Failure::usage)?;
             join(&command, output, global)
         }
@@ -132,6 +148,19 @@ pub fn run(command: TopicCommand, global: &GlobalArgs) -> Outcome {
     }
 }
 
+/// Whether a file of this name has a link or an invite.
+fn has_invite(name: &str) -> bool {
+    let is_small =
+        fs::metadata(name).is_ok_and(|found| found.is_file() && found.len() <= MAX_INPUT_BYTES);
+    let text = is_small.then(|| text_encoding::decode(&fs::read(name).ok()?)).flatten();
+    text.is_some_and(|text| text.split_whitespace().any(is_meant_as_invite))
+}
+
+fn is_joined(name: &str, global: &GlobalArgs) -> Outcome<bool> {
+    let topics = Session::open_for::<TopicList>(global)?.ask(&TopicList {})?.topics;
+    Ok(topics.iter().any(|topic| topic.name.as_str() == name))
+}
+
 /// Joins, and asks about the suggested moderators.
 fn join(command: &TopicJoin, output: Output, global: &GlobalArgs) -> Outcome {
     if output.json {
@@ -163,7 +192,7 @@ fn sync(command: &TopicSync, output: Output, global: &GlobalArgs) -> Outcome {
     let reply = Session::open_for::<TopicSync>(global)?.follow(command, move |step| {
         let left = step.files_left.unwrap_or(0);
         files = files.max(left);
-        bar.set((step.events.fetched + files - left) as u64, 0);
+        bar.set((step.events.fetched + files - left) as u64, (step.events.needed + files) as u64);
         if output.json { print(&format!("{}\n", json!({ "progress": step }))) } else { Ok(()) }
     })?;
     print_reply(command, &reply, output)?;
@@ -182,7 +211,7 @@ fn given_or_read(given: String) -> Result<String, String> {
         return Ok(given);
     }
     let mut bytes = Vec::new();
-    let read = io::stdin().lock().take(64 * 1024).read_to_end(&mut bytes);
+    let read = io::stdin().lock().take(MAX_INPUT_BYTES).read_to_end(&mut bytes);
     read.map_err(|error| format!("cannot read standard input: {error}"))?;
     // A secret is ASCII, so only the quotes around it can be in another encoding.
     let secret = || {
@@ -218,7 +247,8 @@ fn name_or_invite(given: String) -> Result<String, String> {
 /// Warns if a hashtag cannot select this topic.
 fn warn_about_hashtag(name: &TopicName) {
     let tag = name.as_str().trim_start_matches('#').to_lowercase();
-    if tag != name.as_str() && !tag.is_empty() {
+    // An odd name may be part of a secret.
+    if tag != name.as_str() && !tag.is_empty() && input::new_topic_name(name).is_ok() {
         eprintln!(
             "warning: hashtags are lower case and have no #, so notes with #{tag} go to the topic \
              {tag:?}, not to {name:?}"

@@ -2,7 +2,10 @@
 
 use clap::Subcommand;
 
-use super::{GlobalArgs, Outcome, Output, Printed, config_editor::ConfigEditor, print_reply, show};
+use super::{
+    GlobalArgs, Outcome, Output, PreviewFlags, Previewed, Printed, config_editor::ConfigEditor,
+    print_reply, show,
+};
 use crate::{
     commands::{
         Command as _, Needs,
@@ -24,7 +27,7 @@ pub enum UpstreamCommand {
     ///
     /// Keeps the file's comments. With or without a running gateway; in a running one, it takes effect at
     /// once.
-    Add(Printed<UpstreamAdd>),
+    Add(Previewed<UpstreamAdd>),
     /// Remove a stream from the configuration file
     ///
     /// Its topics stay joined, and its events stored. A stream that you add under the same name goes on where this
@@ -35,33 +38,39 @@ pub enum UpstreamCommand {
     /// Events from the time of the pause are sent on resume, and fetched as far back as the stream's history goes.
     Pause(Printed<UpstreamPause>),
     /// Resume a paused stream
-    Resume(Printed<UpstreamResume>),
+    Resume(Previewed<UpstreamResume>),
 }
 
 pub fn run(command: UpstreamCommand, global: &GlobalArgs) -> Outcome {
     match command {
         UpstreamCommand::List(output) => show(&UpstreamList {}, output, global),
         UpstreamCommand::Show(args) => args.run(global),
-        UpstreamCommand::Add(args) => add(&args.command, args.output, global),
+        UpstreamCommand::Add(args) => add(&args.command, args.flags, global),
         UpstreamCommand::Remove(args) => remove(&args.command, args.output, global),
         UpstreamCommand::Pause(args) => args.run(global),
         UpstreamCommand::Resume(args) => args.run(global),
     }
 }
 
-fn add(command: &UpstreamAdd, output: Output, global: &GlobalArgs) -> Outcome {
+fn add(command: &UpstreamAdd, flags: PreviewFlags, global: &GlobalArgs) -> Outcome {
     let mut editor = ConfigEditor::open(global)?;
     let config = ConfigFile::open(&editor.sources)?.load()?.config;
     if !editor.session.runtime().block_on(editor.session.is_answering()) {
-        editor
-            .session
-            .use_files(&config, if command.auth { Needs::Key } else { Needs::Pipeline })?;
+        editor.session.use_files(
+            &editor.sources,
+            &config,
+            flags.needs(if command.auth { Needs::Key } else { Needs::Pipeline }),
+        )?;
     }
+    if !flags.ask(&editor.session, command)? {
+        return Ok(());
+    }
+
     super::proxy::require_same(&command.url, &editor.session, global)?;
     let found = editor.session.ask(&UpstreamTry(command.clone()))?;
     let added = command.edit(&editor.sources, found, editor.is_live)?;
     editor.apply(command.audit(Some(&added)))?;
-    print_reply(command, &added, output)
+    print_reply(command, &added, flags.output)
 }
 
 fn remove(command: &UpstreamRemove, output: Output, global: &GlobalArgs) -> Outcome {

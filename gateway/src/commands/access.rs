@@ -190,7 +190,7 @@ pub struct AccessList {}
 
 impl Command for AccessList {
     const NAME: &str = "access_list";
-    const NEEDS: Needs = Needs::Pipeline;
+    const NEEDS: Needs = Needs::Rules;
     type Reply = Rights;
 
     async fn run(&self, gateway: &Context) -> Result<Rights, CommandError> {

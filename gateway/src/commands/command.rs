@@ -14,6 +14,8 @@ use crate::{audit::Actor, page::Role};
 pub enum Needs {
     RunningGateway,
     Store,
+    /// Also rights, bans and topics. No plugin runs, and no limit removes anything.
+    Rules,
     /// Also the pipeline, with limits, bans and plugins.
     Pipeline,
     /// Also the gateway's key.

@@ -56,7 +56,14 @@ pub(super) async fn change<T: Send + 'static>(
 ) -> Result<T, CommandError> {
     let reload = &gateway.running()?.reload;
     let sources = reload.current_sources();
-    let edited = tasks::blocking(move || edit(&sources)).await??;
+    let data_dir = gateway.data_dir.clone();
+    let edited = tasks::blocking(move || {
+        if let Some(warning) = sources.sharing_warning(&data_dir) {
+            tracing::warn!("{warning}");
+        }
+        edit(&sources)
+    });
+    let edited = edited.await??;
     reload.reload().await.map_err(|errors| not_applied(&errors.join("\n")))?;
     Ok(edited)
 }

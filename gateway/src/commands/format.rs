@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::clock::unix_now;
-pub use crate::terminal::escape_line as escaped;
+pub use crate::{protocol::input::size_text as size, terminal::escape_line as escaped};
 
 /// A value as `--json` has it, without the quotes of a string; a dash for `None`.
 pub fn plain(value: impl Serialize) -> String {
@@ -82,18 +82,6 @@ pub fn duration(seconds: u64) -> String {
         (0, _, _) => format!("{hours} h {} min", minutes % 60),
         _ => format!("{days} d {} h", hours % 24),
     }
-}
-
-/// Like `812 B` or `1.2 MB`, with decimal units as in the configuration.
-pub fn size(bytes: u64) -> String {
-    let mut size = bytes as f64;
-    let mut unit = 0;
-    const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
-    while size >= 1_000.0 && unit + 1 < UNITS.len() {
-        size /= 1_000.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{size:.1} {}", UNITS[unit]) }
 }
 
 /// Formats text as a QR code of block characters, black on white whatever the terminal's colors are.

@@ -1,6 +1,7 @@
 //! The parts of a gateway that commands use. Without a running gateway, only some of them exist.
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -10,6 +11,7 @@ use super::CommandError;
 use crate::{
     app::{GatewayCore, Phone, Reload, Sites, restore::RestoreService},
     audit::Audit,
+    config::Config,
     gossip::{
         Gossip,
         config::{DiscoveryConfig, EndpointConfig},
@@ -17,12 +19,10 @@ use crate::{
     owners::OwnerService,
     page::Sessions,
     pipeline::{PrivateTopics, SecretStore, rights::Snapshot},
-    problems::Problems,
-    protocol::TopicName,
+    problems::{Problems, SecretsMonitor},
+    protocol::{PublicKey, TopicName},
     relay::Moderator,
-    secrets::{self, config::SecretsConfig},
     store::{Store, refusals::RefusalLog},
-    tasks,
     upstream::Streams,
 };
 
@@ -31,6 +31,7 @@ pub struct Gateway {
     pub store: Arc<Store>,
     pub refusals: Arc<RefusalLog>,
     pub audit: Audit,
+    pub files_config: nostr_gateway_files::config::FilesConfig,
     /// Without the pipeline, only those of the configuration.
     pub private: PrivateTopics,
     pub pipeline: Option<(GatewayCore, Arc<Moderator>)>,
@@ -52,7 +53,7 @@ pub struct Running {
     pub page: Option<(String, Arc<Sessions>)>,
     pub endpoint: EndpointConfig,
     pub discovery: DiscoveryConfig,
-    pub secrets: SecretsConfig,
+    pub secrets: SecretsMonitor,
     pub sites: Sites,
     pub phone: Phone,
     /// Whether `tls.listen` has addresses.
@@ -70,10 +71,25 @@ pub struct Running {
 
 impl Gateway {
     /// One with the pipeline, but without secrets and network.
-    pub fn new(data_dir: PathBuf, core: GatewayCore, moderator: Arc<Moderator>) -> Self {
+    pub fn new(
+        data_dir: PathBuf,
+        config: &Config,
+        core: GatewayCore,
+        moderator: Arc<Moderator>,
+    ) -> Self {
         let GatewayCore { store, refusals, audit, private, .. } = core.clone();
         let pipeline = Some((core, moderator));
-        Self { data_dir, store, refusals, audit, private, pipeline, secrets: None, running: None }
+        Self {
+            data_dir,
+            store,
+            refusals,
+            audit,
+            files_config: config.files.clone(),
+            private,
+            pipeline,
+            secrets: None,
+            running: None,
+        }
     }
 
     pub(super) fn core(&self) -> Result<&GatewayCore, CommandError> {
@@ -85,20 +101,17 @@ impl Gateway {
         self.private.rights().snapshot()
     }
 
+    /// Also those that only the environment of a stopped gateway names.
+    pub(super) async fn owners(&self) -> Result<BTreeSet<PublicKey>, CommandError> {
+        Ok(&self.store.saved_owners().await? | &self.rights().owners())
+    }
+
     pub(super) fn moderator(&self) -> Result<&Moderator, CommandError> {
         Ok(&present(&self.pipeline)?.1)
     }
 
     pub(super) fn secrets(&self) -> Result<&dyn SecretStore, CommandError> {
         Ok(&**present(&self.secrets)?)
-    }
-
-    /// Why the next start could not open `secrets.age`. A running gateway has read it only once, and works from memory.
-    pub(super) async fn secrets_file_fault(&self) -> Result<Option<String>, CommandError> {
-        let Some(running) = &self.running else { return Ok(None) };
-        let (config, data_dir) = (running.secrets.clone(), self.data_dir.clone());
-        let probed = tasks::blocking(move || secrets::probe_backup(&config, &data_dir, &data_dir));
-        Ok(probed.await?.err().map(|error| error.to_string()))
     }
 
     pub(super) fn running(&self) -> Result<&Running, CommandError> {

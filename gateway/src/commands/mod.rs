@@ -2,6 +2,7 @@
 //! audit file and the output of the command line follow from it.
 
 pub mod access;
+pub mod arguments;
 pub mod backup;
 pub mod budgets;
 mod command;
@@ -13,11 +14,13 @@ pub mod format;
 mod gateway;
 pub mod hiding;
 mod key_or_peer;
+pub mod lost_files;
 pub mod owner;
 pub mod page;
 pub mod peer_names;
 pub mod phone;
 pub mod plugin;
+pub mod preview;
 pub mod problem;
 pub mod refused;
 pub mod review;
@@ -27,7 +30,6 @@ pub mod sync;
 #[cfg(test)]
 mod tests;
 pub mod timeline;
-pub mod times;
 pub mod topic;
 pub mod upstream;
 
@@ -52,6 +54,7 @@ pub(crate) const GROUPS: &[&[Entry]] = &[
     timeline::ALL,
     plugin::ALL,
     events::ALL,
+    preview::ALL,
     review::ALL,
     hiding::ALL,
     refused::ALL,
@@ -70,8 +73,18 @@ const OWNER: &str = "owner ";
 ///
 /// # Errors
 /// When there is no such command, or its fields are wrong.
-pub fn parse(mut request: Value) -> Result<Box<dyn AnyCommand>, CommandError> {
-    let invalid = |why: String| CommandError::invalid(format!("invalid command: {why}"));
+pub fn parse(request: Value) -> Result<Box<dyn AnyCommand>, CommandError> {
+    let (name, fields) = name_and_fields(request)?;
+    let entry = GROUPS.iter().copied().flatten().find(|entry| entry.name == name);
+    let entry = entry.ok_or_else(|| invalid(format!("there is no command {name:?}")))?;
+    (entry.parse)(fields).map_err(invalid)
+}
+
+fn invalid(why: impl std::fmt::Display) -> CommandError {
+    CommandError::invalid(format!("invalid command: {why}"))
+}
+
+fn name_and_fields(mut request: Value) -> Result<(String, Value), CommandError> {
     let take = |request: &mut Value, field: &str| match request
         .as_object_mut()
         .and_then(|fields| fields.remove(field))
@@ -84,9 +97,7 @@ pub fn parse(mut request: Value) -> Result<Box<dyn AnyCommand>, CommandError> {
         request = request["request"].take();
         name = format!("{OWNER}{}", take(&mut request, "action")?);
     }
-    let entry = GROUPS.iter().copied().flatten().find(|entry| entry.name == name);
-    let entry = entry.ok_or_else(|| invalid(format!("there is no command {name:?}")))?;
-    (entry.parse)(request).map_err(|error| invalid(error.to_string()))
+    Ok((name, request))
 }
 
 /// The request that [`parse`] reads.

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Audited, Command, CommandError, Context, Entry, entry, owner::KeyParser};
+use super::{Audited, Command, CommandError, Context, Entry, arguments, entry};
 use crate::{
     app::PhoneState,
     page::Role,
@@ -90,7 +90,7 @@ fn failed(error: anyhow::Error) -> CommandError {
 #[serde(deny_unknown_fields)]
 pub struct PhoneOn {
     /// The public key that the phone uses, which becomes an owner; not needed if it is one already
-    #[arg(value_name = "NPUB", value_parser = KeyParser)]
+    #[arg(value_name = "NPUB", value_parser = arguments::KEY)]
     key: Option<PublicKey>,
 }
 

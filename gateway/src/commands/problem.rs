@@ -15,7 +15,7 @@ use crate::{
     page::Role,
     pipeline::problems::{Problem, ProblemCode, Resolution},
     plural::pluralize,
-    protocol::normal_url,
+    protocol::input,
 };
 
 pub const ALL: &[Entry] = &[
@@ -83,7 +83,7 @@ impl<const RETRY: bool> Resolve<RETRY> {
     const RESOLUTION: Resolution = if RETRY { Resolution::Retry } else { Resolution::Dismiss };
     const DONE: &str = if RETRY { "retried" } else { "dismissed" };
 
-    async fn select(&self, gateway: &Context) -> Result<Vec<Problem>, CommandError> {
+    pub(super) async fn select(&self, gateway: &Context) -> Result<Vec<Problem>, CommandError> {
         let hint = "`nostr-gateway problem list` shows the problems";
         let code = ProblemCode::named(&self.code).ok_or_else(|| {
             CommandError::invalid(format!("{:?} is not the code of a problem; {hint}", self.code))
@@ -91,7 +91,7 @@ impl<const RETRY: bool> Resolve<RETRY> {
         let mut problems = gateway.running()?.problems.list().await;
         problems.retain(|problem| problem.code == code);
         if let Some(subject) = &self.subject {
-            let url = normal_url(subject);
+            let url = input::relay_url(subject).ok();
             problems.retain(|one| one.subject == *subject || url.as_ref() == Some(&one.subject));
         }
         if problems.is_empty() {

@@ -48,7 +48,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn check(&self) -> Result<(RuleTarget, String), CommandError> {
+    pub(super) fn check(&self) -> Result<(RuleTarget, String), CommandError> {
         let target = match (self.key, self.key_or_peer, &self.event, self.address, &self.peer) {
             (Some(key), None, None, None, None) | (None, Some(key), None, None, None) => {
                 RuleTarget::Key(key)
@@ -139,16 +139,23 @@ impl Changed {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Ban(pub Rule);
 
+impl Ban {
+    pub(super) async fn target(&self, gateway: &Context) -> Result<RuleTarget, CommandError> {
+        match (self.0.check()?, self.0.key_or_peer) {
+            (_, Some(digits)) => key_or_peer::to_ban(gateway, digits).await,
+            ((target, _), None) => Ok(target),
+        }
+    }
+}
+
 impl Command for Ban {
     const NAME: &str = "ban";
     const NEEDS: Needs = Needs::Pipeline;
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (moderator, (mut target, reason)) = (gateway.moderator()?, self.0.check()?);
-        if let Some(digits) = self.0.key_or_peer {
-            target = key_or_peer::to_ban(gateway, digits).await?;
-        }
+        let (moderator, (_, reason)) = (gateway.moderator()?, self.0.check()?);
+        let target = self.target(gateway).await?;
         if gateway.gossip().is_ok_and(|gossip| target == RuleTarget::Peer(gossip.endpoint_id())) {
             return Err(CommandError::refused("that is this gateway's own endpoint id"));
         }

@@ -12,6 +12,7 @@ use super::{
     budgets::{self, BudgetReport, FormerNeighbor, Neighbor},
     entry,
     format::{duration, escaped, fields, joined, plain, size, table},
+    lost_files,
     owner::sharing,
     plugin, problem, topic, upstream,
 };
@@ -347,14 +348,14 @@ impl Command for Doctor {
         let (mut checks, secrets, (database, failure)) =
             tokio::join!(network, secrets::probe_open(store), check_database(&gateway.data_dir));
         checks.push(database);
+        checks.extend(lost_files::check(gateway.lost_files().await));
         if let Some(failure) = &failure {
             gateway.store.note_failure(failure);
         }
         let place = store.location().as_str();
-        checks.push(match (secrets, gateway.secrets_file_fault().await?) {
+        checks.push(match (secrets, running.secrets.fault().await) {
             (Ok(()), Some(fault)) => CheckResult::new(KEYRING, CheckStatus::Failed, fault).advise(
-                "put the key back before the gateway stops. If it is lost, save the admin keys of private \
-                 topics now, with `topic export-admin`",
+                "put the key back before the gateway stops. If it is lost, run `backup --with-key` now, and restore that",
             ),
             (Ok(()), None) => {
                 let found = format!("secrets are stored in: {place}; write, read and delete work");
@@ -380,7 +381,7 @@ fn released_checks(problems: &[Problem], has_tls: bool) -> Vec<CheckResult> {
     let mut checks = Vec::new();
     if let Some(effect) = effect_of(problems, ProblemCode::TlsFailing) {
         checks.push(CheckResult::new("TLS", CheckStatus::Failed, effect));
-    } else if has_tls {
+    } else if has_tls && effect_of(problems, ProblemCode::AddressMissing).is_none() {
         let found = "the port is open, and has a certificate";
         checks.push(CheckResult::new("TLS", CheckStatus::Ok, found));
     }

@@ -8,13 +8,13 @@ use url::Url;
 
 use super::{
     Audited, Command, CommandError, Context, Entry, LongCommand, Needs, entry,
-    events::{filter, shortened},
+    events::{shortened, unlimited_selection},
     format::reasons,
 };
 use crate::{
     page::Role,
     plural::pluralize,
-    protocol::{Filter, TopicName, normal_url},
+    protocol::{Filter, TopicName, input},
     tasks,
     upstream::{
         self,
@@ -88,6 +88,12 @@ const fn yes() -> bool {
     true
 }
 
+impl RelaySync {
+    pub(super) fn selection(&self) -> Result<Filter, CommandError> {
+        unlimited_selection(self.filter.as_deref())
+    }
+}
+
 impl LongCommand for RelaySync {
     /// If it fails, the last step has the counts so far.
     type Step = SyncCounts;
@@ -108,17 +114,9 @@ impl Command for RelaySync {
                 return Err(CommandError::refused(why));
             }
         }
-        let filter = self.filter.as_deref().map(filter).transpose()?.unwrap_or_default();
-        if filter.words().is_some() || filter.limit.is_some() {
-            return Err(CommandError::invalid(
-                "`search` and `limit` cannot be used in a sync filter",
-            ));
-        }
-        // The text is not repeated: it may contain a password.
-        let why =
-            "not a relay URL; write it like wss://relay.example.org, without user and password";
-        let address = normal_url(&self.url).ok_or_else(|| CommandError::invalid(why))?;
-        let url = Url::parse(&address).map_err(|_| CommandError::invalid(why))?;
+        let filter = self.selection()?;
+        let address = input::relay_url(&self.url).map_err(CommandError::invalid)?;
+        let url = Url::parse(&address).map_err(CommandError::invalid)?;
         if let Some(proxy) = &self.proxy {
             services.options = services.options.with_proxy(ProxyRules::only(proxy));
         }
@@ -160,7 +158,9 @@ impl Command for RelaySync {
     fn audit(&self, _: Option<&SyncCounts>) -> Audited {
         let Self { down, up, topic, .. } = self;
         // Path and query may contain a token.
-        let relay = Url::parse(&self.url).ok().map(|url| url.origin().ascii_serialization());
+        let relay = Url::parse(&input::with_scheme(&self.url))
+            .ok()
+            .map(|url| url.origin().ascii_serialization());
         let filter = self.filter.as_deref().map(shortened);
         let details =
             json!({ "relay": relay, "down": down, "up": up, "filter": filter, "topic": topic });

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use figment::value::{Dict, Value};
 
 use super::{Config, SECTIONS, errors::Problem, keys, suggestion::closest, validate};
-use crate::pipeline::settings::{Form, Section};
+use crate::pipeline::settings::Section;
 
 impl Config {
     /// Returns all errors. Only needed for configurations that were built in code; [`load`](super::load) does
@@ -98,8 +98,7 @@ fn read_table(
             problems.push(Problem::new(path, keys::unknown_key(name, section.keys)));
             continue;
         };
-        let decoded = matches!(key.form, Form::Filter).then(|| with_hex_keys(value)).flatten();
-        let value = decoded.as_ref().unwrap_or(value);
+        let value = &keys::normalized(&key.form, value);
         let errors = keys::problems(&key.form, value);
         if errors.is_empty() {
             target.insert(name.clone(), value.clone());
@@ -107,12 +106,6 @@ fn read_table(
         let errors = errors.into_iter();
         problems.extend(errors.map(|(place, text)| Problem::new(format!("{path}{place}"), text)));
     }
-}
-
-/// The filter with `npub1…` and `note1…` in hexadecimal; `None` if it has none.
-fn with_hex_keys(filter: &Value) -> Option<Value> {
-    let mut json = serde_json::to_value(filter).ok()?;
-    crate::protocol::nip19::decode_filter(&mut json).then(|| Value::serialize(json).ok())?
 }
 
 /// Reads one table of a `[[…]]` section. Invalid and missing values get placeholders, so that the other

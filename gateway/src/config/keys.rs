@@ -3,16 +3,70 @@
 use figment::value::Value;
 
 use super::{SECTIONS, suggestion::closest};
-use crate::pipeline::settings::{Form, Key, Section, checks};
+use crate::{
+    pipeline::settings::{Form, Key, Section, checks},
+    protocol::{PublicKey, input, nip19},
+};
 
 pub(super) fn section(name: &str) -> Option<&'static Section> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 
-/// Lists the errors in the value: the position in it, like `[0]` or `.key`, and the text after the key
+/// The allowed values of a key like `relay.name`.
+pub fn form_of(key: &str) -> Option<&'static Form> {
+    let (first, name) = key.split_once('.')?;
+    Some(&section(first)?.key(name)?.form)
+}
+
+/// Converts what people type, like `500MB`, to the value of the key. What cannot be read stays, for [`problems`].
+pub(super) fn normalized(form: &Form, value: &Value) -> Value {
+    let each_text = |read: fn(&str) -> Option<String>| {
+        let one = |entry: &Value| {
+            entry.as_str().and_then(read).map_or_else(|| entry.clone(), Value::from)
+        };
+        Some(Vec::from_iter(value.as_array()?.iter().map(one)).into())
+    };
+
+    let normal = match (form, value) {
+        (Form::Amount(unit, ..), Value::String(_, text)) => unit.read(text).ok().map(Value::from),
+        (Form::Relays, _) => each_text(|text| Some(input::with_scheme(text))),
+        (Form::PublicKeys, _) => each_text(|text| match PublicKey::from_text(text) {
+            Some(_) => None,
+            None => input::public_key(text).ok().map(|key| key.npub()),
+        }),
+        (Form::Filter, _) => decoded_filter(value),
+        (Form::Table(keys), Value::Dict(_, given)) => {
+            let mut table = given.clone();
+            for key in *keys {
+                table
+                    .entry(key.name.to_owned())
+                    .and_modify(|value| *value = normalized(&key.form, value));
+            }
+            Some(table.into())
+        }
+        _ => None,
+    };
+    normal.unwrap_or_else(|| value.clone())
+}
+
+/// The filter with Unix seconds and hexadecimal keys; `None` if it has these already.
+fn decoded_filter(filter: &Value) -> Option<Value> {
+    let mut json = serde_json::to_value(filter).ok()?;
+    let has_changed = nip19::decode_filter(&mut json) | input::decode_dates(&mut json);
+    has_changed.then(|| Value::serialize(json).ok())?
+}
+
+/// Lists the errors in a normalized value: the position in it, like `[0]` or `.key`, and the text after the key
 /// and a colon.
 pub(super) fn problems(form: &Form, value: &Value) -> Vec<(String, String)> {
     match (form, value) {
+        (Form::Amount(unit, ..), Value::String(_, text)) => {
+            let why = unit.read(text).err().unwrap_or_default();
+            vec![(String::new(), format!("{} is not understood; {why}", shown(value)))]
+        }
+        (Form::Amount(_, min, max), _) => problems(&Form::Number(*min, *max), value),
+        (Form::Relays, _) => problems(&Form::Texts(checks::upstream_url), value),
+        (Form::PublicKeys, _) => problems(&Form::Texts(checks::public_key), value),
         (Form::Switch, Value::Bool(..)) => Vec::new(),
         (Form::Switch, other) => one(other, "true or false"),
         (Form::Number(min, max), Value::Num(..)) => match whole(value) {
@@ -64,7 +118,7 @@ pub(super) fn problems(form: &Form, value: &Value) -> Vec<(String, String)> {
         (Form::WordOrTexts(..), other) => one(other, "a text or a list of texts"),
         (Form::Filter, Value::Dict(..)) => match value.deserialize::<crate::protocol::Filter>() {
             Ok(filter) => {
-                let checked = crate::protocol::nip19::check_filter(&serde_json::json!(filter));
+                let checked = nip19::check_filter(&serde_json::json!(filter));
                 Vec::from_iter(checked.err().map(|why| (String::new(), why)))
             }
             Err(error) => {
@@ -127,4 +181,25 @@ pub(super) fn shown(value: &Value) -> String {
 /// The value as a whole number, signed or not.
 pub(super) fn whole(value: &Value) -> Option<i128> {
     value.to_i128().or_else(|| i128::try_from(value.to_u128()?).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pipeline::settings::Unit;
+
+    #[test]
+    fn each_size_and_time_has_the_unit_of_its_name() {
+        for Key { name, form, .. } in SECTIONS.iter().flat_map(|section| section.keys) {
+            let expected = match name.rsplit('_').next().unwrap() {
+                _ if name.contains("bytes") => Some(Unit::Bytes),
+                "s" if !name.contains("_per_") => Some(Unit::Seconds),
+                "ms" => Some(Unit::Milliseconds),
+                "days" => Some(Unit::Days),
+                _ => None,
+            };
+            let unit = if let Form::Amount(unit, ..) = form { Some(*unit) } else { None };
+            assert_eq!(unit, expected, "{name}");
+        }
+    }
 }

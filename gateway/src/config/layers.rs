@@ -20,6 +20,7 @@ use super::{
 use crate::upstream::config::SYNC_NAME;
 use crate::{
     pipeline::settings::{Form, Key, checks},
+    protocol::input,
     upstream::config::in_upstream_name,
 };
 
@@ -151,7 +152,9 @@ fn with_upstreams(mut figment: Figment, urls: &[String]) -> Figment {
 
 /// The host of the URL as the name of the stream, with a number if that name is taken.
 pub(super) fn free_name(url: &str, taken: &BTreeSet<String>) -> String {
-    let host = url::Url::parse(url).ok().and_then(|url| url.host_str().map(str::to_owned));
+    let host = url::Url::parse(&input::with_scheme(url))
+        .ok()
+        .and_then(|url| url.host_str().map(str::to_owned));
     let clean = |c: char| if in_upstream_name(c as u8) && c.is_ascii() { c } else { '-' };
     let host: String = host.unwrap_or_default().chars().map(clean).take(56).collect();
     let host = match host.trim_matches('-') {
@@ -190,7 +193,7 @@ fn variables(environment: &[(OsString, OsString)], errors: &mut Vec<ConfigError>
 }
 
 /// Kubernetes (for a service named nostr-gateway) and Docker links set these variables by themselves.
-fn is_foreign(rest: &str) -> bool {
+pub(super) fn is_foreign(rest: &str) -> bool {
     rest == "PORT" || rest.starts_with("PORT_") || rest.starts_with("SERVICE_")
 }
 

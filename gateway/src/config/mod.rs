@@ -7,14 +7,17 @@ mod edit;
 mod errors;
 mod file;
 mod keys;
+mod last_start;
 mod layers;
 mod log;
 mod paths;
+pub mod portable;
 mod provenance;
 #[cfg(test)]
 mod reference;
 mod set;
 mod show;
+pub(crate) mod slips;
 mod suggestion;
 pub mod system;
 #[cfg(test)]
@@ -46,6 +49,8 @@ use crate::{
 pub use differences::needing_restart;
 pub use edit::ConfigFile;
 pub use errors::{ConfigError, ConfigErrors, Problem};
+pub use keys::form_of;
+pub use last_start::is_same_file;
 pub use log::{LogConfig, LogFormat};
 pub use provenance::{Provenance, SetBy};
 pub use show::show;

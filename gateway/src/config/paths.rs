@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{Config, Provenance, SetBy};
 
-fn all(config: &mut Config) -> [(&'static str, &mut PathBuf); 7] {
+pub(super) fn all(config: &mut Config) -> [(&'static str, &mut PathBuf); 7] {
     [
         ("tls.certificate", &mut config.tls.certificate),
         ("tls.key", &mut config.tls.key),

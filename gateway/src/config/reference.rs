@@ -13,7 +13,7 @@ const INTRODUCTION: &str = "\
 #
 # Keep only what you change. Precedence, lowest first: these defaults, the file, environment
 # variables such as NOSTR_GATEWAY_RELAY__LISTEN, flags. `nostr-gateway config show` prints the
-# source of each value.
+# source of each value. Sizes and times also take units, like \"500MB\" or \"30d\".
 ";
 const WIDTH: usize = 100;
 
@@ -37,9 +37,14 @@ fn rows_of(prefix: &str, keys: &[Key], defaults: &Value) -> Vec<Row> {
         let range = match key.form {
             Form::Table(keys) => return rows_of(&format!("{name}."), keys, defaults),
             // These maximums only catch typing errors.
-            Form::Number(0, CENTURY_S | MAX_BYTES) => String::new(),
-            Form::Number(min, CENTURY_S | MAX_BYTES) => format!(" At least {min}."),
-            Form::Number(min, max) | Form::Numbers(min, max) => format!(" From {min} to {max}."),
+            Form::Number(0, CENTURY_S | MAX_BYTES) | Form::Amount(_, 0, CENTURY_S | MAX_BYTES) => {
+                String::new()
+            }
+            Form::Number(min, CENTURY_S | MAX_BYTES)
+            | Form::Amount(_, min, CENTURY_S | MAX_BYTES) => format!(" At least {min}."),
+            Form::Number(min, max) | Form::Amount(_, min, max) | Form::Numbers(min, max) => {
+                format!(" From {min} to {max}.")
+            }
             _ => String::new(),
         };
         let default = match defaults.find_ref(&name) {

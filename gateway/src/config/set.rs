@@ -21,11 +21,15 @@ impl ConfigFile {
         // Loading does not check a value that a variable overrides.
         let tree = figment::value::Value::serialize(&value);
         let tree = tree.map_err(|error| EditError::Invalid(format!("{key}: {error}")))?;
+        let tree = keys::normalized(form, &tree);
         let problems = keys::problems(form, &tree).into_iter();
         let problems = Vec::from_iter(problems.map(|(place, why)| format!("{key}{place}: {why}")));
         if !problems.is_empty() {
             return Err(EditError::Invalid(problems.join("\n")));
         }
+
+        // Earlier releases can read this form, too.
+        let value = serde_json::json!(tree);
         self.toml.set(&path, &value)?;
         Ok(value)
     }
@@ -75,7 +79,9 @@ pub(super) fn value_of(form: &Form, text: &str) -> Value {
     let is_list = text.trim_start().starts_with('[') && !is_address;
     match form {
         Form::Text(_) => parse_text(text),
-        Form::Texts(_) if !is_list => split_list(text).map(parse_text).collect(),
+        Form::Texts(_) | Form::Relays | Form::PublicKeys if !is_list => {
+            split_list(text).map(parse_text).collect()
+        }
         Form::Numbers(..) if !is_list => split_list(text).map(parsed).collect(),
         Form::WordOrTexts(..) if !is_list && text.contains(',') => {
             split_list(text).map(parse_text).collect()

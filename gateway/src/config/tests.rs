@@ -444,12 +444,10 @@ fn access_and_rates_are_checked() {
         "[relay]\ntrusted_proxies = [\"proxy\"]\nadmins = [\"me\"]\nicon = \"x\"\npubkey = \"y\"\n",
         "config.toml:2: relay.trusted_proxies[0]: \"proxy\" is neither an IP address nor a network; \
          write it like 10.0.0.0/8\n\
-         config.toml:3: relay.admins[0]: \"me\" is not a public key; write 64 hexadecimal digits or \
-         npub1…\n\
+         config.toml:3: relay.admins[0]: not a public key; write npub1… or 64 hex digits, and never your nsec\n\
          config.toml:4: relay.icon: \"x\" is not an http:// or https:// URL; leave it empty (\"\") \
          for none\n\
-         config.toml:5: relay.pubkey: \"y\" is not a public key; write 64 hexadecimal digits or \
-         npub1…; leave it empty (\"\") for none",
+         config.toml:5: relay.pubkey: not a public key; write npub1… or 64 hex digits, or leave it empty (\"\") for none",
     );
     refused(
         "[rates]\nbytes_per_s = 1000\nburst_s = 2\n",
@@ -485,7 +483,7 @@ fn each_stream_is_checked() {
         "config.toml:3: upstream[0].urls[1]: a relay URL must not contain a user or password; \
          relays identify the gateway by its key (auth = true, NIP-42)\n\
          config.toml:4: upstream[0].history: \"30\" is not a valid history; use \"all\", \
-         \"none\" or a span like \"30d\" (s, m, h, d or w)\n\
+         \"none\" or a span like \"30d\" or \"6mo\"\n\
          config.toml:5: upstream[0].plugins[0]: \"Spam\" is not the id of a plugin; see \
          `nostr-gateway plugin list`\n\
          config.toml:6: upstream[0].auth: 1 is not true or false\n\
@@ -576,12 +574,12 @@ fn variables_and_flags_are_named_in_errors() {
         .variable("NOSTR_GATEWAY_PORT", "tcp://10.0.0.1:4869")
         .flags(|flags| {
             flags.admin = Some("4870".to_owned());
-            flags.upstreams = vec!["relay.example.org".to_owned()];
+            flags.upstreams = vec!["relay".to_owned()];
         });
     assert_eq!(
         user.errors(),
         "--admin: admin.listen: \"4870\" is not an address with a port; write it like 127.0.0.1:4869\n\
-         --upstream: upstream[0].urls[0]: \"relay.example.org\" is not the URL of a relay; write it \
+         --upstream: upstream[0].urls[0]: \"relay\" is not the URL of a relay; write it \
          like wss://relay.example.org\n\
          NOSTR_GATEWAY_DISCOVERY__RETRIES: discovery.retries: \"many\" is not a whole number from 0 \
          to 10\n\

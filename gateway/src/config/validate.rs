@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Config, errors::Problem};
 use crate::{
     pipeline::joined_topics::MAX_TOPICS,
-    protocol::{TopicName, normal_url},
+    protocol::{TopicName, input, normal_url},
     relay::config::AccessRule,
     secrets::config::StoreChoice,
     upstream::config::{MAX_FOLLOWED, MAX_OWN_RELAYS, MAX_STREAMS, MAX_URLS, UpstreamConfig},
@@ -90,6 +90,7 @@ impl Config {
             _ => {}
         }
         warnings.extend(self.upstream.iter().filter_map(stream_warning));
+        warnings.extend(super::slips::of(self));
         warnings
     }
 }
@@ -274,6 +275,9 @@ fn topics(config: &Config, problems: &mut Vec<Problem>) {
 
 fn routes(config: &Config, problems: &mut Vec<Problem>) {
     for (index, route) in config.route.iter().enumerate() {
+        if let Err(text) = input::check_times(&route.filter) {
+            problems.push(Problem::new(format!("route[{index}].filter"), text));
+        }
         if route.topics.is_empty() {
             let text = "empty; name at least one topic";
             problems.push(Problem::new(format!("route[{index}].topics"), text));
@@ -388,7 +392,10 @@ fn check_publishing(
             report(&format!("topics[{index}]"), text);
         }
     }
-    if upstream.filter.words().is_some() {
+    if let Err(text) = input::check_times(&upstream.filter) {
+        report("filter", text);
+    }
+    if upstream.filter.search.is_some() {
         let text = "search works only with direction \"down\"";
         report("filter.search", text.to_owned());
     }

@@ -1,6 +1,6 @@
 //! `[inbox]` and `[outbox]`.
 
-use crate::pipeline::{section, settings::checks};
+use crate::pipeline::section;
 
 section! {
     /// Direct messages between gateways. `nostr-gateway inbox on` lets you receive them.
@@ -24,7 +24,7 @@ section! {
         enabled: bool = false, Switch;
         /// Relays to search for relay lists, in addition to the owner's write relays. They also get the
         /// relay lists that owners publish.
-        discover: Vec<String> = Vec::new(), Texts(checks::upstream_url);
+        discover: Vec<String> = Vec::new(), Relays;
         /// Also use relays with private and loopback addresses that relay lists, or the mailboxes of
         /// other members, name.
         allow_private_relays: bool = false, Switch;

@@ -75,7 +75,7 @@ pub(super) async fn backup(gateway: &Arc<Gateway>, role: Role) -> Result<Value, 
     let folder = std::path::absolute(gateway.data_dir.join("backups")).map_err(failed)?;
     tokio::fs::create_dir_all(&folder).await.map_err(failed)?;
     let file = folder.join(format!("gateway-{}.backup", unix_now()));
-    execute(gateway, Box::new(Backup { file, with_key: false })).await
+    execute(gateway, Box::new(Backup { file, with_key: false, sources: Default::default() })).await
 }
 
 /// A reply with progress becomes `{"done": …, "lines": […], "total": …}`.

@@ -6,6 +6,7 @@
 pub mod clock;
 mod list;
 mod lists;
+mod secrets;
 mod settings;
 
 use std::{sync::Arc, time::Duration};
@@ -15,6 +16,7 @@ use tokio::{sync::Mutex, time::Instant};
 
 pub use list::Internet;
 pub use lists::MissingLists;
+pub use secrets::SecretsMonitor;
 pub use settings::{SharedDrafts, TunnelWarning};
 
 use crate::{

@@ -79,7 +79,15 @@ async fn the_page_of_metrics_is_current() {
     let data_dir = DataDir::open(&dir.path().join("data")).unwrap();
     // The store and the pipeline create their own series.
     let own_urls = relay::own_urls(&config.relay, &[]);
-    let core = GatewayCore::start(&config, &data_dir, own_urls, metrics.clone()).await.unwrap();
+    let core = GatewayCore::start(
+        &config,
+        &data_dir,
+        own_urls,
+        metrics.clone(),
+        crate::app::Activity::Full,
+    )
+    .await
+    .unwrap();
     core.plugins.close();
     core.stop_pipeline().await;
     core.stop_store().await;

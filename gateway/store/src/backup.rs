@@ -33,6 +33,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The table with the files. Databases in use do not have it.
 const TABLE: &str = "backup_files";
 
+/// The folder of a backup with the configuration, and the files that it names.
+pub const CONFIGURATION: &str = "configuration";
+
 /// A file that is saved with the database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupFile {
@@ -58,6 +61,8 @@ pub struct Copied {
 pub enum BackupError {
     #[error("{} already exists; choose another file, or remove it", .0.display())]
     Exists(PathBuf),
+    #[error("{} is a folder; name a new file in it, like gateway.backup", .0.display())]
+    Folder(PathBuf),
     #[error("another backup is writing {}", .0.display())]
     Busy(PathBuf),
     #[error("cannot read {}: {error}", path.display())]
@@ -104,6 +109,9 @@ pub fn write<N>(
             BackupError::Copy { path: file.to_owned(), error }
         }
     };
+    if file.is_dir() {
+        return Err(BackupError::Folder(file.to_owned()));
+    }
     // SQLite would use a leftover log or journal of another file for the backup.
     let mut names = sqlite::names(file).into_iter().rev();
     if let Some(taken) = names.find(|path| fs::symlink_metadata(path).is_ok()) {

@@ -2,7 +2,7 @@
 
 use nostr_gateway_pipeline::{
     section,
-    settings::{CENTURY_S, MAX_BYTES, checks},
+    settings::{CENTURY_S, MAX_BYTES, Unit, checks},
 };
 use nostr_gateway_protocol::TopicName;
 use serde::{Deserialize, Serialize};
@@ -21,14 +21,34 @@ section! {
         /// Maximum size of the database with the search index, in bytes; 0 is unlimited. Strangers' events
         /// are removed first, then those of known authors, then those of streams, then the others; events of owners
         /// never. Within each class, hidden events go first, and then the oldest.
-        /// The kinds that `[[retention]]` spares by default are removed last.
-        max_bytes: u64 = 0, Number(0, MAX_BYTES);
+        /// The kinds that `[[retention]]` spares by default are removed last. A limit below 280 kB has no effect.
+        max_bytes: u64 = 0, Amount(Unit::Bytes, 0, MAX_BYTES);
         /// Write all pages of a commit to SQLite's write-ahead log at once, which is faster. With `false`,
         /// SQLite writes each page separately.
         batch_log_writes: bool = true, Switch;
         /// Recent refusals that are kept for `nostr-gateway refused`. The same number of sporadic refusals is kept
         /// apart, so that a flood cannot displace them. 0 records none and deletes `refusals.db`.
         max_refusals: u64 = 100_000, Number(0, 10_000_000);
+    }
+}
+
+/// The size of an empty database with its search index, rounded up.
+pub const EMPTY_DATABASE_BYTES: u64 = 280_000;
+
+impl StorageConfig {
+    /// The limit in effect. One that no database can meet has probably lost its unit, and would remove everything.
+    pub fn size_limit(&self) -> Option<u64> {
+        (self.max_bytes >= EMPTY_DATABASE_BYTES).then_some(self.max_bytes)
+    }
+
+    /// Why `max_bytes` is set, but has no effect.
+    pub fn size_limit_fault(&self) -> Option<String> {
+        (self.max_bytes > 0 && self.size_limit().is_none()).then(|| {
+            format!(
+                "storage.max_bytes is {} bytes, less than an empty database needs, so it removes nothing",
+                self.max_bytes
+            )
+        })
     }
 }
 
@@ -62,23 +82,23 @@ section! {
         topic: String, Text(checks::topic_or_empty);
         /// Maximum age by `created_at`, in seconds; 0 is unlimited.
         #[serde(default)]
-        max_age_s: u64, Number(0, CENTURY_S);
+        max_age_s: u64, Amount(Unit::Seconds, 0, CENTURY_S);
         /// Maximum number of events; 0 is unlimited.
         #[serde(default)]
         max_events: u64, Number(0, MAX_BYTES);
         /// Maximum size in bytes of JSON; 0 is unlimited.
         #[serde(default)]
-        max_bytes: u64, Number(0, MAX_BYTES);
+        max_bytes: u64, Amount(Unit::Bytes, 0, MAX_BYTES);
     }
     example = r#"
 [[retention]]
 kinds = [1, 6, 7]
-max_age_s = 7776000
+max_age_s = "90d"
 
 [[retention]]
 topic = "global"
 max_events = 1000000
-max_bytes = 2000000000
+max_bytes = "2GB"
 "#
 }
 

@@ -108,16 +108,13 @@ impl EventWriter for Store {
 
     fn remove(&self, removal: Removal) -> Result<u64, StoreError> {
         let reposts = match removal {
-            Removal::Event(id) => self.reposts_of(id)?,
+            Removal::Event(id) => self.reposts_to_ban(id)?,
             Removal::Author { .. } | Removal::Events(_) => Vec::new(),
         };
-        let reposts = reposts.iter().filter(|repost| !repost.is_allowed);
 
         // All are queued first, so that they can share commits.
         let mut answers = Vec::new();
-        for removal in
-            std::iter::once(removal).chain(reposts.map(|repost| Removal::Event(repost.id)))
-        {
+        for removal in std::iter::once(removal).chain(reposts.into_iter().map(Removal::Event)) {
             let (answer, removed) = crossbeam_channel::bounded(1);
             let answer = Box::new(move |result| drop(answer.send(result)));
             self.writes.send(WriteCommand::Remove(removal, answer))?;

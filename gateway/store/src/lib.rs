@@ -96,6 +96,7 @@ use rusqlite::Connection;
 pub use accounts::AccountUse;
 pub use config::{RetentionConfig, StorageConfig};
 pub use discarded::Tally;
+pub use files::absent::AbsentFiles;
 pub use hidden::operator::{HiddenEvent, HiddenPage};
 pub use maintenance::dry_run::{
     EventSummary, KindSummaries, RetentionForecast, RetentionSettings, forecast_retention,

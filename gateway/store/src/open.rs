@@ -118,6 +118,8 @@ async fn connect_migrated(path: &Path, version: i64) -> Result<SqliteConnection,
         // Only affects new files. Older ones change when they are compacted.
         .auto_vacuum(SqliteAutoVacuum::Incremental)
         .journal_mode(SqliteJournalMode::Wal)
+        // Without it, macOS may lose the checkpoint of a migration in a power failure.
+        .pragma("checkpoint_fullfsync", "ON")
         .busy_timeout(Duration::from_secs(5))
         .disable_statement_logging()
         .connect()

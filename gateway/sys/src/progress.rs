@@ -48,6 +48,13 @@ impl Progress {
         progress
     }
 
+    /// A phase without steps.
+    pub fn spinner(what: &str) -> Self {
+        let progress = Self::new(what, 0);
+        progress.0.set_style(ProgressStyle::default_spinner());
+        progress
+    }
+
     /// Shows nothing.
     pub fn silent() -> Self {
         Self(ProgressBar::hidden())

@@ -3,11 +3,11 @@
 use std::{fmt, path::PathBuf, str::FromStr};
 
 use nostr_gateway_pipeline::{
-    section,
-    settings::MAX_BYTES,
+    PublishCursor, Seq, section,
     settings::checks::{self, require},
+    settings::{MAX_BYTES, Unit},
 };
-use nostr_gateway_protocol::{Filter, PublicKey, TopicName};
+use nostr_gateway_protocol::{Filter, PublicKey, TopicName, input};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de};
 
@@ -49,11 +49,11 @@ section! {
         name: String, Text(upstream_name);
         /// Up to 100 `ws://` or `wss://` URLs, without user and password.
         #[serde(default)]
-        urls: Vec<String>, Texts(checks::upstream_url);
+        urls: Vec<String>, Relays;
         /// Instead of `urls`, up to 1000 public keys, as 64 hex digits or `npub1...`. The events of
         /// everyone they follow are read from the relays on those authors' relay lists (NIP-65). Down only.
         #[serde(default)]
-        follow: Vec<PublicKey>, Texts(checks::public_key);
+        follow: Vec<PublicKey>, PublicKeys;
         /// `"down"` (from the relays), `"up"` (to them) or `"both"`.
         #[serde(default)]
         direction: Direction, Text(checks::word::<Direction>);
@@ -65,7 +65,7 @@ section! {
         /// messages, protected events (NIP-70), authentication events and private events are never sent.
         #[serde(default)]
         topics: Vec<TopicName>, Texts(checks::topic);
-        /// How much of the past to transfer: `"all"`, `"none"`, or like `"30d"` (s, m, h, d, w). Down, how
+        /// How much of the past to transfer: `"all"`, `"none"`, or like `"30d"` or `"6mo"`. Down, how
         /// far back missing events are fetched; `"all"` if not set. Up, which earlier events are sent to a
         /// relay that is new in the stream; `"none"` if not set.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,11 +99,11 @@ section! {
         /// With `follow`: up to 10 relays to search for contact and relay lists (kinds 3 and 10002). Best
         /// are those that store only profiles and lists, like `wss://purplepag.es`.
         #[serde(default)]
-        discover: Vec<String>, Texts(checks::upstream_url);
+        discover: Vec<String>, Relays;
         /// With `follow`: up to 10 relays for authors without a usable relay. If empty, the relays that
         /// most of the other authors use.
         #[serde(default)]
-        fallback: Vec<String>, Texts(checks::upstream_url);
+        fallback: Vec<String>, Relays;
         /// With `follow`: also use listed relays with private and loopback addresses, on any port.
         #[serde(default)]
         allow_private_relays: bool, Switch;
@@ -211,6 +211,12 @@ pub enum History {
 }
 
 impl History {
+    /// Where a stream begins to send to a relay that is new in it. `head` is that of the event log.
+    pub fn first_cursor(self, head: Seq, now: u64) -> PublishCursor {
+        let seq = if self == Self::None { head } else { 0 };
+        PublishCursor { seq, started_at: head, since: self.since(now), saved_at: now }
+    }
+
     /// The earliest `created_at` that is included, in Unix seconds.
     pub const fn since(self, now: u64) -> u64 {
         match self {
@@ -221,17 +227,12 @@ impl History {
     }
 }
 
-/// Units of a duration and their seconds, longest first.
-const UNITS: [(&str, u64); 5] = [("w", 604_800), ("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
-
 /// A hundred years; more is a typing mistake.
 const MAX_SECONDS: u64 = 3_153_600_000;
 
 /// The text is not a valid [`History`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is not a valid history; use \"all\", \"none\" or a span like \"30d\" (s, m, h, d or w)"
-)]
+#[error("{0:?} is not a valid history; use \"all\", \"none\" or a span like \"30d\" or \"6mo\"")]
 pub struct HistoryError(String);
 
 impl FromStr for History {
@@ -244,14 +245,8 @@ impl FromStr for History {
             "none" => return Ok(Self::None),
             _ => {}
         }
-        let (number, unit) = UNITS
-            .iter()
-            .find_map(|(unit, seconds)| Some((text.strip_suffix(unit)?, *seconds)))
-            .ok_or_else(invalid)?;
-        // Digits only: `parse()` would accept a plus sign.
-        let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
-        let number: u64 = number.parse().ok().filter(|_| is_number).ok_or_else(invalid)?;
-        let seconds = number.checked_mul(unit).filter(|s| (1..=MAX_SECONDS).contains(s));
+        let seconds =
+            input::seconds(text).ok().filter(|seconds| (1..=MAX_SECONDS).contains(seconds));
         seconds.map(Self::Seconds).ok_or_else(invalid)
     }
 }
@@ -262,9 +257,9 @@ impl fmt::Display for History {
             Self::All => f.write_str("all"),
             Self::None => f.write_str("none"),
             Self::Seconds(seconds) => {
-                let (unit, each) = UNITS
+                let (unit, _, each) = input::DURATION_UNITS
                     .iter()
-                    .find(|(_, each)| seconds.is_multiple_of(*each))
+                    .find(|(.., each)| seconds.is_multiple_of(*each))
                     .expect("every duration is a whole number of seconds");
                 write!(f, "{}{unit}", seconds / each)
             }
@@ -294,10 +289,10 @@ section! {
         up_events_per_s: u32 = 0, Number(0, 1_000_000);
         /// Bytes of context per day, with all indexes; 0 is unlimited. The limit applies to what all relays together
         /// deliver, and separately to what is sent to each relay.
-        context_bytes_per_day: u64 = 250_000_000, Number(0, MAX_BYTES);
+        context_bytes_per_day: u64 = 250_000_000, Amount(Unit::Bytes, 0, MAX_BYTES);
         /// Bytes per day for finding events that reached a relay late, and answers to older notes; 0 is
         /// unlimited.
-        look_back_bytes_per_day: u64 = 250_000_000, Number(0, MAX_BYTES);
+        look_back_bytes_per_day: u64 = 250_000_000, Amount(Unit::Bytes, 0, MAX_BYTES);
     }
 }
 
@@ -321,7 +316,7 @@ mod tests {
         }
         assert_eq!("all".parse(), Ok(History::All));
         assert_eq!("none".parse(), Ok(History::None));
-        for wrong in ["", "d", "30", "0d", "-1d", "+1d", " 1d", "1 d", "1.5h", "30y", "ALL"] {
+        for wrong in ["", "d", "30", "0d", "-1d", "1ms", "1,5h", "101y", "ALL"] {
             assert!(wrong.parse::<History>().is_err(), "{wrong}");
         }
         for long in ["99999999999999999999d", "18446744073709551615w", "40000d"] {

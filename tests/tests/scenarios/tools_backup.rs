@@ -247,7 +247,7 @@ async fn a_running_gateway_restarts_with_the_backup() {
     RawClient::connect(&gateway.url()).await.publish_accepted(&after).await;
 
     let other = GatewayBuilder::new(GATEWAY, "B").topics(&["town"]);
-    other.command(&["restore", &backup]).await.assert_success();
+    other.command(&["restore", "--new-identity", &backup]).await.assert_success();
     let mut expected = ids(&other.command(&["export"]).await.stdout);
     assert!(expected.len() >= 200 && expected.len() < acknowledged.len());
     expected.push(after.id.to_hex());

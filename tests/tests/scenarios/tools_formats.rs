@@ -64,8 +64,13 @@ async fn the_commands_that_are_named_for_other_formats_work() {
     ] {
         let builder = GatewayBuilder::new(GATEWAY, "A");
         let refused = builder.command(&["import", &path]).await;
+        let is_preview = |line: &str| line.starts_with("this ") || line.starts_with("  ");
         assert_eq!(
-            (refused.code, &*refused.stdout, refused.stderr.lines().count()),
+            (
+                refused.code,
+                &*refused.stdout,
+                refused.stderr.lines().filter(|line| !is_preview(line)).count()
+            ),
             (Some(1), "", 2),
             "{refused:?}"
         );

@@ -281,7 +281,8 @@ async fn a_second_interrupt_stops_an_import_immediately() {
     let mut gateway = builder.clone().start().await;
     let (_dir, path) = file(&lines(&notes(10, 10)));
     gateway.signal("STOP");
-    let mut import = builder.spawn_command(&["import", &path]);
+    // With --json, no preview comes before the events.
+    let mut import = builder.spawn_command(&["import", "--json", &path]);
     import.stderr_line(SOON, |line| line.contains("using the gateway running in")).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     import.signal("INT");

@@ -243,10 +243,7 @@ async fn sync_reports_invalid_arguments_and_refusals() {
     let url = closed.url();
     let port = nostr_gateway_tests::free_port();
     let closed_url = format!("ws://127.0.0.1:{port}");
-    gateway
-        .command(&["sync", "relay.example.org"])
-        .await
-        .assert_fails(2, &["wss://relay.example.org"]);
+    gateway.command(&["sync", "relay"]).await.assert_fails(2, &["wss://relay.example.org"]);
     let refused = gateway.command(&["sync", "wss://me:hidden@relay.example.org"]).await;
     refused.assert_fails(2, &["without user and password"]);
     assert!(!refused.stderr.contains("hidden"), "{refused:?}");

@@ -7,7 +7,7 @@ use nostr_gateway_protocol::TopicName;
 use super::Pool;
 use crate::{
     section,
-    settings::{MAX_BYTES, checks},
+    settings::{MAX_BYTES, Unit, checks},
 };
 
 const GB: u64 = 1_000_000_000;
@@ -22,15 +22,15 @@ section! {
         /// Bytes of strangers' events from peers, in all topics together: on disk, and also per day.
         /// Strangers are authors who are neither owners nor known. A quarter of the bytes may arrive at once.
         /// 0 also lifts `known_bytes` and `history_days`.
-        strangers_bytes: u64 = GB, Number(0, MAX_BYTES);
+        strangers_bytes: u64 = GB, Amount(Unit::Bytes, 0, MAX_BYTES);
         /// Bytes of events of known authors: those followed by an owner, or by two followed authors.
-        known_bytes: u64 = 4 * GB, Number(0, MAX_BYTES);
+        known_bytes: u64 = 4 * GB, Amount(Unit::Bytes, 0, MAX_BYTES);
         /// Bytes of direct messages to owners from the inbox, web pages and other machines.
-        messages_bytes: u64 = GB / 4, Number(0, MAX_BYTES);
+        messages_bytes: u64 = GB / 4, Amount(Unit::Bytes, 0, MAX_BYTES);
         /// Bytes of strangers' events from web pages, and from clients that use this relay as a cache.
-        clients_bytes: u64 = GB, Number(0, MAX_BYTES);
+        clients_bytes: u64 = GB, Amount(Unit::Bytes, 0, MAX_BYTES);
         /// Days of strangers' history that are taken from peers; 0 for all.
-        history_days: u64 = 30, Number(0, 36_500);
+        history_days: u64 = 30, Amount(Unit::Days, 0, 36_500);
         /// Also count what peers delivered to version 0.1.0. That may remove these events.
         include_existing: bool = false, Switch;
     }
@@ -43,12 +43,12 @@ section! {
         /// The topic; each once.
         name: TopicName, Text(checks::topic);
         /// Bytes on disk, and per day. 0 lifts all budgets in this topic, and takes its whole history.
-        max_bytes: u64, Number(0, MAX_BYTES);
+        max_bytes: u64, Amount(Unit::Bytes, 0, MAX_BYTES);
     }
     example = r#"
 [[topic_budget]]
 name = "global"
-max_bytes = 5000000000
+max_bytes = "5GB"
 "#
 }
 

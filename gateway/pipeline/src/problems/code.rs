@@ -56,6 +56,12 @@ codes! {
     DiskLow = "disk_low", Serious;
     /// `storage.max_bytes` removes kept events.
     SizeLimitReached = "size_limit_reached", Serious;
+    /// `storage.max_bytes` is less than an empty database needs, so it is not applied.
+    SizeLimitTooSmall = "size_limit_too_small", Serious;
+    /// The next start could not open the secrets.
+    SecretsUnreadable = "secrets_unreadable", Serious;
+    /// This machine does not have an address on which the gateway should listen.
+    AddressMissing = "address_missing", Serious;
     /// The clock differs from that of a server.
     ClockWrong = "clock_wrong", Serious;
     /// No server can be reached. It replaces the problems that follow from that.

@@ -17,7 +17,7 @@ section! {
         /// (NIP-62) are accepted from all.
         write: AccessRule = AccessRule::Unstated, Text(checks::word::<AccessRule>);
         /// The public keys that `"list"` admits, as 64 hex digits or `npub1...`.
-        pubkeys: Vec<PublicKey> = Vec::new(), Texts(checks::public_key);
+        pubkeys: Vec<PublicKey> = Vec::new(), PublicKeys;
         /// Let programs on other machines read all drafts, wallets and app data, as with `read = "list"`.
         /// Otherwise only their authenticated author does. For a container that only you can reach.
         open_drafts: bool = false, Switch;

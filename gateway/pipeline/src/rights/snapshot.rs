@@ -97,7 +97,7 @@ impl Snapshot {
     }
 
     /// The keys whose events count as the gateway's own. No state changes that, or limits would remove these events.
-    pub(super) fn owners(&self) -> BTreeSet<PublicKey> {
+    pub fn owners(&self) -> BTreeSet<PublicKey> {
         // They sort first.
         let is_owner = |right: &&Right| matches!(right, Right::Owner(_));
         let granted = self.saved.granted.keys().take_while(is_owner);

@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-use nostr_gateway_protocol::{Network, PublicKey, TopicName, normal_url};
+use nostr_gateway_protocol::{
+    Network, PublicKey, TopicName, input, normal_url, private::invite::is_meant_as_invite,
+};
 use serde::de::{self, DeserializeOwned, value::StrDeserializer};
 
 /// Checks a string. The error is the text after the key and a colon.
@@ -10,7 +12,7 @@ pub type Check = fn(&str) -> Result<(), String>;
 
 /// The string for an error text. It is left out if it may contain a password.
 pub fn quoted(text: &str) -> String {
-    if text.contains('@') {
+    if text.contains('@') || text.contains("nsec1") {
         "this value (not shown, it may contain a password)".to_owned()
     } else {
         format!("{text:?}")
@@ -119,16 +121,17 @@ pub fn host_name(text: &str) -> Result<(), String> {
 }
 
 pub fn public_key(text: &str) -> Result<(), String> {
-    require(PublicKey::from_text(text).is_some(), || {
-        format!("{text:?} is not a public key; write 64 hexadecimal digits or npub1…")
-    })
+    input::public_key(text).map(drop)
 }
 
 pub fn public_key_or_empty(text: &str) -> Result<(), String> {
     if text.is_empty() {
         return Ok(());
     }
-    public_key(text).map_err(|error| format!("{error}; leave it empty (\"\") for none"))
+    require(PublicKey::from_text(text).is_some(), || {
+        "not a public key; write npub1… or 64 hex digits, or leave it empty (\"\") for none"
+            .to_owned()
+    })
 }
 
 pub fn network(text: &str) -> Result<(), String> {
@@ -151,7 +154,14 @@ pub fn mdns_service(text: &str) -> Result<(), String> {
 }
 
 pub fn topic(text: &str) -> Result<(), String> {
-    TopicName::new(text).map(|_| ()).map_err(|error| format!("{text:?}: {error}"))
+    TopicName::new(text).map(drop).map_err(|error| {
+        if is_meant_as_invite(text) {
+            "this is a link or an invite, not a name; give it to `nostr-gateway topic join`"
+                .to_owned()
+        } else {
+            format!("{text:?}: {error}")
+        }
+    })
 }
 
 pub fn topic_or_empty(text: &str) -> Result<(), String> {

@@ -2,8 +2,10 @@
 //! its values, `config/default.toml` and the table in `docs/reference/settings.md`.
 
 pub mod checks;
+mod unit;
 
 use checks::Check;
+pub use unit::Unit;
 
 /// 100 years. More is probably a typing error.
 pub const CENTURY_S: i128 = 3_153_600_000;
@@ -35,7 +37,9 @@ pub enum Form {
     Switch,
     /// A whole number; both limits are allowed.
     Number(i128, i128),
-    /// A list of such numbers.
+    /// A number of this unit, or a text with another unit, like `"500MB"`.
+    Amount(Unit, i128, i128),
+    /// A list of whole numbers.
     Numbers(i128, i128),
     /// A string that the check accepts.
     Text(Check),
@@ -43,6 +47,10 @@ pub enum Form {
     Texts(Check),
     /// One of these words, or a string or a list of strings that the check accepts.
     WordOrTexts(&'static [&'static str], Check),
+    /// A list of the URLs of relays.
+    Relays,
+    /// A list of public keys.
+    PublicKeys,
     /// A NIP-01 filter.
     Filter,
     Table(&'static [Key]),

@@ -138,6 +138,18 @@ impl PluginChain {
         Ok(Self { shared: Arc::new(shared), rescans: Arc::default() })
     }
 
+    /// A chain that loads nothing, and so accepts everything. It is for work that submits no event.
+    pub fn unloaded(setup: ChainConfig, services: HostServices) -> Self {
+        let loader = Loader::new(None, setup.quarantine_after, services.clone());
+        let seen = SourceStamps {
+            folders: Vec::new(),
+            grants: Stamp::default(),
+            granted: Grants::default(),
+        };
+        let shared = Shared::new(setup, loader, services, ChainVersion::new(Vec::new()), seen);
+        Self { shared: Arc::new(shared), rescans: Arc::default() }
+    }
+
     /// Starts a thread that watches the directory until the last handle is dropped. It loads changed plugins,
     /// and workers switch to them between two events. It calls `changed` after each change of the chain.
     ///

@@ -3,7 +3,7 @@
 
 pub mod choices;
 pub(super) mod fingerprint;
-pub(super) mod folders;
+pub mod folders;
 pub mod grant_changes;
 pub mod grants;
 pub mod install;

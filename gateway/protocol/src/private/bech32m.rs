@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 pub const MAX_CHARACTERS: usize = 1_023;
 
 /// The last one stands for a quote in an encoding other than Unicode.
-const QUOTES: &str = "\"'`‘’‚“”„«»‹›\u{fffd}";
+const QUOTES: &str = "\"'`‘’‚“”„«»‹›<>\u{fffd}";
 /// A longer first line of a code fence is the beginning of the secret.
 const MAX_LANGUAGE_BYTES: usize = 12;
 

@@ -34,7 +34,7 @@ type Certificates = (Arc<dyn ResolvesServerCert>, BoxFuture<'static, ()>);
 
 /// The sockets of `tls.listen`, and their certificate.
 pub struct TlsPort {
-    pub(super) sockets: RelaySockets,
+    pub sockets: RelaySockets,
     pub(super) acceptor: TlsAcceptor,
     /// Reloads or renews the certificate; never ends.
     pub(super) renewal: BoxFuture<'static, ()>,

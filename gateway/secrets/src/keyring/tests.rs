@@ -3,6 +3,7 @@
 use std::{
     any::Any,
     sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
 };
 
 use keyring_core::{
@@ -12,6 +13,7 @@ use keyring_core::{
 };
 
 use super::*;
+use crate::{Opening, SecretsConfig, UNLOCK_TIMEOUT};
 
 /// A keyring in memory, which outlives the stores that use it.
 fn credentials() -> Arc<CredentialStore> {
@@ -151,6 +153,54 @@ fn an_unreadable_test_entry_is_deleted() {
     let error = open(&credentials, dir.path()).err().unwrap().to_string();
     assert!(error.contains("locked meanwhile"), "{error}");
     assert!(!keyring.0.load(Ordering::Relaxed), "it is still there");
+}
+
+/// A keychain that asks its user at every access, as that of macOS does after an update.
+struct Prompting(Arc<CredentialStore>);
+
+const CALL_TIMEOUT_MS: u64 = 1_000;
+
+impl CredentialStoreApi for Prompting {
+    fn vendor(&self) -> String {
+        String::new()
+    }
+
+    fn id(&self) -> String {
+        String::new()
+    }
+
+    fn build(
+        &self,
+        service: &str,
+        user: &str,
+        _: Option<&HashMap<&str, &str>>,
+    ) -> keyring_core::Result<Entry> {
+        std::thread::sleep(Duration::from_millis(2 * CALL_TIMEOUT_MS));
+        self.0.build(service, user, None)
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        self
+    }
+}
+
+#[tokio::test]
+async fn a_start_waits_for_a_keychain_that_asks_for_each_entry() {
+    let (dir, credentials) = (tempfile::tempdir().unwrap(), credentials());
+    for name in ["a", "b"] {
+        open(&credentials, dir.path()).unwrap().set(name, &secret(name)).unwrap();
+    }
+    let config = SecretsConfig { timeout_ms: CALL_TIMEOUT_MS, ..SecretsConfig::default() };
+    let start = |unlock_limit| {
+        let keychain = Arc::new(Prompting(credentials.clone()));
+        let opening = Opening { unlock_limit, ..Opening::new(&config, dir.path(), None) };
+        opening.open(move |_: &Path, index| Keyring::with(keychain, index, None))
+    };
+
+    assert!(start(Duration::from_millis(CALL_TIMEOUT_MS)).await.is_err());
+    let store = start(UNLOCK_TIMEOUT).await.unwrap();
+    assert_eq!(store.get("b").await.unwrap(), Some(secret("b")));
+    assert!(store.set("c", secret("c")).await.is_err(), "later calls have their usual timeout");
 }
 
 #[test]

@@ -53,15 +53,22 @@ impl World {
         let private =
             |topic| PrivateTopicConfig { name: name(topic), readers: Vec::new(), replicas: false };
         config.private_topic = PRIVATE.map(private).into();
-        let core = GatewayCore::start(&config, data_dir, Default::default(), Arc::default())
-            .await
-            .unwrap();
+        let core = GatewayCore::start(
+            &config,
+            data_dir,
+            Default::default(),
+            Arc::default(),
+            super::Activity::Full,
+        )
+        .await
+        .unwrap();
         for (topic, site) in [("family", "Allowed"), ("family", "Author"), ("friends", "Author")] {
             let right = Right::Site(name(topic), site.to_owned());
             core.rights.change(RightsChange::grant(right)).await.unwrap();
         }
         let moderator = core.moderator(None);
-        let commands = Arc::new(Gateway::new(data_dir.path().to_owned(), core.clone(), moderator));
+        let commands =
+            Arc::new(Gateway::new(data_dir.path().to_owned(), &config, core.clone(), moderator));
         Self { core, commands, used: BTreeSet::new() }
     }
 

@@ -16,7 +16,7 @@ use std::{
 use anyhow::Context;
 
 use crate::{
-    app::{GatewayCore, gateway_core::rejoin},
+    app::{Activity, GatewayCore, gateway_core::rejoin},
     config::Config,
     files, gossip,
     pipeline::{SavedPrivateTopic, StoreError, TopicStore},
@@ -57,7 +57,10 @@ pub async fn carry_over(
     }
     let folder = data_dir.path().join(fs::read_to_string(&marker)?);
     let own_urls = relay::own_urls(&config.relay, &config.relay.listen);
-    let core = GatewayCore::start(config, data_dir, own_urls, Arc::default()).await?;
+
+    // Only events of the previous data need the plugins. On a new machine, the user first sees which programs they are.
+    let activity = if folder.join("gateway.db").exists() { Activity::Full } else { Activity::Idle };
+    let core = GatewayCore::start(config, data_dir, own_urls, Arc::default(), activity).await?;
     let merge = Merge { config, data_dir: data_dir.path(), folder, core: &core };
     let unconfirmed = merge.run().await;
     core.plugins.close();

@@ -36,7 +36,8 @@ impl RestoreService {
         let before = Some(backup.before.clone().into());
         let (files, left_topics) = (backup.files.clone(), backup.left_topics.clone());
         let Prepared { events, topic_files, .. } = backup;
-        let restored = Restored { events, topic_files, files, before, left_topics };
+        let configuration = backup.configuration.clone();
+        let restored = Restored { events, topic_files, files, before, left_topics, configuration };
         self.ready.try_send((backup, replied)).ok().map(|()| restored)
     }
 }

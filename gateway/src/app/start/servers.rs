@@ -6,7 +6,6 @@ use std::sync::{
 };
 
 use nostr_gateway_files::Files;
-use tokio::net::TcpListener;
 
 use super::Startup;
 use crate::{
@@ -19,7 +18,7 @@ use crate::{
     pipeline::{SiteRequests, VisitHandler},
     problems::Problems,
     protocol::limits::Limits,
-    relay::{self, Homepage, Management, RateLimits, Relay},
+    relay::{self, Homepage, Management, RateLimits, Relay, RelaySockets},
     subscriptions::Subscriptions,
     upstream::Streams,
 };
@@ -50,7 +49,7 @@ impl Startup<'_> {
     /// Serves the control socket, and the admin listener if its port is bound.
     pub(super) fn start_admin(
         &self,
-        admin_socket: Option<TcpListener>,
+        admin_socket: Option<RelaySockets>,
         gateway: Arc<Gateway>,
         problems: Arc<Problems>,
         gossip: &Arc<Gossip>,

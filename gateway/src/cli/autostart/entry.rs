@@ -62,17 +62,26 @@ impl Entry {
         Self { system, file, link, log }
     }
 
-    /// The content of the file, for the words `PROGRAM run OPTIONS…`.
+    /// The content of the file, for the words `PROGRAM run OPTIONS…`, and the further `flags` that only `run` takes.
     ///
     /// # Errors
     /// When a path cannot be written in such a file.
-    pub fn text(&self, words: &[PathBuf]) -> Result<String, String> {
-        let words = words.iter().map(|word| plain(word)).collect::<Result<Vec<_>, _>>()?;
+    pub fn text(&self, words: &[PathBuf], flags: &[String]) -> Result<String, String> {
+        let words = words.iter().map(PathBuf::as_path).chain(flags.iter().map(Path::new));
+        let words = words.map(plain).collect::<Result<Vec<_>, _>>()?;
         Ok(match self.system {
-            System::Linux => unit(&words),
+            System::Linux => unit(&words, flags.len()),
             System::MacOs => agent(&words, self.log.as_deref().map_or(Ok("/dev/null"), plain)?),
             System::Windows => script(&words),
         })
+    }
+
+    /// Whether this text is an entry for another data directory.
+    pub fn starts_other(&self, text: &str, data_dir: &Path) -> bool {
+        // The systems quote other characters in their own ways.
+        let path = data_dir.to_str().filter(|path| !path.contains(['%', '$', '"', '&', '<', '>']));
+        let end = if self.system == System::MacOs { '<' } else { '"' };
+        text.contains(MARK) && path.is_some_and(|path| !text.contains(&format!("{path}{end}")))
     }
 
     pub fn how_to_start(&self) -> String {
@@ -105,14 +114,16 @@ fn plain(path: &Path) -> Result<&str, String> {
 }
 
 /// Quotes as in systemd.service(5).
-fn unit(words: &[&str]) -> String {
+fn unit(words: &[&str], flag_count: usize) -> String {
     let quote = |(index, word): (usize, &&str)| {
         let word = word.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%");
         // systemd expands variables in arguments, but not in the path of the program.
         format!("\"{}\"", if index == 0 { word } else { word.replace('$', "$$") })
     };
-    let start = words.iter().enumerate().map(quote).collect::<Vec<_>>().join(" ");
-    let reload = start.replacen(" \"run\"", " config reload", 1);
+    let quoted = Vec::from_iter(words.iter().enumerate().map(quote));
+    let start = quoted.join(" ");
+    let reload =
+        quoted[..quoted.len() - flag_count].join(" ").replacen(" \"run\"", " config reload", 1);
     let lines = UNIT.lines().map(|line| match line.split_once('=') {
         Some(("ExecStart", _)) => format!("ExecStart={start}\n"),
         Some(("ExecReload", _)) => format!("ExecReload={reload}\n"),
@@ -154,7 +165,7 @@ mod tests {
     }
 
     fn text(system: System, program: &str, data_dir: &str) -> Result<String, String> {
-        entry(system).text(&[program, "run", "--data-dir", data_dir].map(PathBuf::from))
+        entry(system).text(&[program, "run", "--data-dir", data_dir].map(PathBuf::from), &[])
     }
 
     #[test]
@@ -201,6 +212,15 @@ mod tests {
     fn a_path_cannot_add_lines() {
         for system in [System::Linux, System::MacOs, System::Windows] {
             assert!(text(system, "/bin/ng", "/a\nExecStart=/b").is_err());
+        }
+    }
+
+    #[test]
+    fn the_entry_of_another_data_directory_is_recognized() {
+        for system in [System::Linux, System::MacOs, System::Windows] {
+            let text = text(system, "/bin/gateway", "/data/first").unwrap();
+            let is_other = |path| entry(system).starts_other(&text, Path::new(path));
+            assert_eq!(["/data/first", "/data", "/data/second"].map(is_other), [false, true, true]);
         }
     }
 }

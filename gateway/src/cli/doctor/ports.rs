@@ -7,6 +7,7 @@ use crate::{
     commands::status::GatewayStatus,
     config::Loaded,
     gossip::doctor::{CheckResult, CheckStatus},
+    pipeline::problems::ProblemCode,
 };
 
 pub(super) fn check(loaded: &Loaded, gateway: &Examined) -> Vec<CheckResult> {
@@ -49,7 +50,18 @@ fn port(
 ) -> CheckResult {
     match gateway {
         Examined::Running(status) => {
+            let mut missing = status
+                .problems
+                .iter()
+                .filter(|problem| problem.code == ProblemCode::AddressMissing);
             return match url(status) {
+                Some(url) if missing.any(|problem| url.ends_with(&problem.subject)) => {
+                    CheckResult::new(
+                        what,
+                        taken,
+                        format!("the gateway waits for the address of {url}"),
+                    )
+                }
                 Some(url) => {
                     CheckResult::new(what, CheckStatus::Ok, format!("the gateway listens on {url}"))
                 }

@@ -5,7 +5,7 @@ use std::{fs, path::Path, time::Duration};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::{CommandFailure, CommandOutput, GlobalArgs, Overrides, in_folder};
+use super::{CommandFailure, CommandOutput, GlobalArgs, in_folder};
 use crate::{
     app::client_options,
     commands::{
@@ -102,7 +102,7 @@ pub(super) fn read(
 }
 
 fn download(url: &str, global: &GlobalArgs) -> Result<Vec<u8>, CommandFailure> {
-    let config = global.load(Overrides::default())?.config;
+    let config = global.load_stopped()?.config;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let bytes = runtime.block_on(async {
         let client = client_options(&config).await?;

@@ -1,7 +1,7 @@
 //! `nostr-gateway plugin config` and `set`: show and change the settings of a plugin. Its schema decides how the text
 //! of a value is read.
 
-use std::path::Path;
+use std::{collections::HashSet, path::Path};
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use crate::{
     cli::{Failure, Outcome},
     commands::{
         format::escaped,
+        format::joined,
         plugin::settings::{Settings, SettingsFile, field_schema},
     },
     config::{
@@ -78,6 +79,18 @@ pub(super) fn choose(args: &SetArgs, dirs: &PluginDirs) -> Outcome {
     output.print(json, || text)
 }
 
+/// `KEY=VALUE` replaces a list, which surprises those who meant `KEY+=VALUE`.
+fn mention_dropped(before: &Value, after: &Value) {
+    for (key, old) in before.as_object().into_iter().flatten() {
+        let Some((old, new)) = old.as_array().zip(after[key].as_array()) else { continue };
+        let kept: HashSet<&Value> = new.iter().collect();
+        let dropped = Vec::from_iter(old.iter().filter(|entry| !kept.contains(entry)));
+        if !dropped.is_empty() {
+            eprintln!("no longer in {key}: {}", joined(dropped));
+        }
+    }
+}
+
 pub(super) fn run(args: &ConfigArgs, dirs: &PluginDirs) -> Outcome {
     let Plugin { id, output } = &args.plugin;
     let folder = installed::find(&dirs.dir, id).ok().flatten();
@@ -97,6 +110,9 @@ pub(super) fn run(args: &ConfigArgs, dirs: &PluginDirs) -> Outcome {
         dirs.after(id, Some(&folder), message).map_err(|failure| Failure::other(failure.0))?;
     json["values"] = Settings::read(&folder)?.values;
     json["needs_restart"] = false.into();
+    if !output.json {
+        mention_dropped(&values, &json["values"]);
+    }
     output.print(json, || text)
 }
 

@@ -24,21 +24,41 @@ pub fn others(data_dir: &Path, with_key: bool) -> Result<Vec<BackupFile>, Backup
     let mut files = Vec::new();
     let failed = |name: &str, error| BackupError::Read { path: data_dir.join(name), error };
     for name in FILES.into_iter().chain(with_key.then_some(KEY)) {
-        files.extend(read(data_dir, name).map_err(|error| failed(name, error))?);
+        files.extend(
+            read(data_dir, &data_dir.join(name), name).map_err(|error| failed(name, error))?,
+        );
     }
-    collect(data_dir, Path::new(PLUGINS), MAX_DEPTH, &mut files, &mut 0)
+    collect(data_dir, &data_dir.join(PLUGINS), Path::new(PLUGINS), MAX_DEPTH, &mut files, &mut 0)
         .map_err(|error| failed(PLUGINS, error))?;
     Ok(files)
 }
 
-/// Reads a file of the data directory, if it exists.
-fn read(data_dir: &Path, name: &str) -> io::Result<Option<BackupFile>> {
-    let path = data_dir.join(name);
-    match fs::metadata(&path) {
+/// Reads a file or folder from anywhere, to be saved under this name.
+pub fn copy_of(data_dir: &Path, path: &Path, name: &Path) -> io::Result<Vec<BackupFile>> {
+    let mut files = Vec::new();
+    if path.is_dir() {
+        // A backup has only files, and an empty folder must come back too.
+        let name_of_marker =
+            name.join(".folder").to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
+        collect(data_dir, path, name, MAX_DEPTH, &mut files, &mut 0)?;
+        files.extend(files.is_empty().then(|| BackupFile {
+            name: name_of_marker,
+            mode: 0o600,
+            content: Vec::new(),
+        }));
+    } else if path.is_file() {
+        files.extend(read(data_dir, path, &name.to_string_lossy())?);
+    }
+    Ok(files)
+}
+
+/// Reads a file, if it exists.
+fn read(data_dir: &Path, path: &Path, name: &str) -> io::Result<Option<BackupFile>> {
+    match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
         // A symbolic link in the plugins folder may lead anywhere.
-        Ok(_) if sqlite::is_live(data_dir, &path) => {
+        Ok(_) if sqlite::is_live(data_dir, path) => {
             let why = format!("{name} is a link to the database; remove it");
             Err(io::Error::other(why))
         }
@@ -48,7 +68,7 @@ fn read(data_dir: &Path, name: &str) -> io::Result<Option<BackupFile>> {
                 // A backup from Windows can be restored on other systems.
                 name: name.replace(std::path::MAIN_SEPARATOR, "/"),
                 mode: mode(&found),
-                content: fs::read(&path)?,
+                content: fs::read(path)?,
             }))
         }
     }
@@ -58,12 +78,13 @@ fn read(data_dir: &Path, name: &str) -> io::Result<Option<BackupFile>> {
 /// when it loads plugins. Broken links and special files are skipped.
 fn collect(
     data_dir: &Path,
+    path: &Path,
     folder: &Path,
     depth: usize,
     files: &mut Vec<BackupFile>,
     bytes: &mut u64,
 ) -> io::Result<()> {
-    let entries = match fs::read_dir(data_dir.join(folder)) {
+    let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
@@ -82,7 +103,7 @@ fn collect(
                 );
                 return Err(io::Error::other(why));
             };
-            collect(data_dir, &name, depth, files, bytes)?;
+            collect(data_dir, &entry.path(), &name, depth, files, bytes)?;
             continue;
         }
         let Some(text) = name.to_str().filter(|_| found.is_file()) else { continue };
@@ -92,7 +113,7 @@ fn collect(
                        elsewhere, or the folder (plugins.dir)";
             return Err(io::Error::other(why));
         }
-        files.extend(read(data_dir, text)?);
+        files.extend(read(data_dir, &entry.path(), text)?);
     }
     Ok(())
 }

@@ -1,21 +1,28 @@
 //! Permanently deletes events that are stored, or held for review or a job. Peers and relays cannot bring them back.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{delivered_by, matches::MatchPager, shortened, waiting};
+use super::{delivered_by, matches::MatchPager, require_topic, selection, shortened, waiting};
 use crate::{
-    commands::{Audited, Command, CommandError, Context, LongCommand, Needs},
-    pipeline::{EventWriter, Removal},
+    commands::{
+        Audited, Command, CommandError, Context, LongCommand, Needs,
+        preview::{self, Counter, Irreversible, Preview, Previewed},
+    },
+    pipeline::{EventWriter, Placement, Removal, Role},
     plural::pluralize,
-    protocol::TopicName,
+    protocol::{Event, Filter, PublicKey, TopicName},
     tasks,
 };
 
-/// Why a delete filter cannot have a `search`.
-pub const NO_WORDS: &str = "the filter: `search` does not find all matches; delete by \"ids\"";
+/// The unspent money of a wallet (NIP-60). Such events are regular ones, but current until they are deleted.
+const WALLET_TOKEN: u16 = 7_375;
+
 /// Events deleted per commit. Other writes wait a few milliseconds for it.
 const CHUNK: usize = 250;
 
@@ -27,6 +34,55 @@ pub struct Delete {
     /// Only what this peer has delivered. An older gateway refuses the field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
+    /// Also deletes what an age alone spares.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub include_current: bool,
+}
+
+/// Whether the event is part of an owner's present state, however old it is.
+fn is_current(event: &Event, owners: &BTreeSet<PublicKey>) -> bool {
+    owners.contains(&event.pubkey) && (event.identifier().is_some() || event.kind == WALLET_TOKEN)
+}
+
+impl Delete {
+    /// Whether it selects by age alone, and so leaves the owners' current events.
+    pub fn spares_current(&self) -> Result<bool, CommandError> {
+        let Filter { ids, authors, kinds, tags, until, .. } = selection(&self.filter)?;
+        let has_others = ids.is_some() || authors.is_some() || kinds.is_some() || !tags.is_empty();
+        Ok(until.is_some() && !has_others && !self.include_current)
+    }
+}
+
+impl Irreversible for Delete {
+    async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        let (filter, topic) = (selection(&self.filter)?, self.topic.as_ref());
+        require_topic(counter, &self.topic).await?;
+        let mut action = format!("deletes for good {}", preview::selection(&filter));
+        action.extend(topic.map(|topic| format!(", in the topic {topic}")));
+
+        if let Some(peer) = &self.peer {
+            let ids = delivered_by(counter, peer, &self.filter, topic).await?;
+            let action = format!("{action}, delivered by the peer {peer}");
+            return Ok(Preview::deleting(action, counter.stored(&ids).await?));
+        }
+
+        let (spares_current, mut current) = (self.spares_current()?, 0);
+        let mut is_deleted = |event: &Event, _: &Placement| {
+            let is_current = is_current(event, &counter.owners);
+            current += u64::from(is_current);
+            !(spares_current && is_current)
+        };
+        let mut events = counter.matching(filter, topic, Role::Operator, &mut is_deleted).await?;
+        events.add(counter.held(&waiting(counter, &self.filter, topic).await?));
+
+        let what = format!("the owners' current profiles, lists, articles and wallets ({current})");
+        let note = if spares_current {
+            format!("it spares {what}; --include-current deletes them, too")
+        } else {
+            format!("among them are {what}")
+        };
+        Ok(Preview::deleting(action, events).note_if(current > 0, note))
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,10 +110,9 @@ impl Command for Delete {
 
     /// Deletes the newest events first. When it is interrupted, events deleted so far stay deleted.
     async fn run(&self, gateway: &Context) -> Result<Deleted, CommandError> {
+        let spared = if self.spares_current()? { gateway.owners().await? } else { BTreeSet::new() };
         let mut matches = MatchPager::open(gateway, &self.filter, &self.topic).await?;
-        if matches.is_search() {
-            return Err(CommandError::invalid(NO_WORDS));
-        }
+
         let (steps, mut count) = (gateway.begin(self), Logged(0));
         let delete_all = async {
             // Waiting events come first, so that one which is released now is found among the stored ones.
@@ -65,15 +120,20 @@ impl Command for Delete {
                 Some(peer) => {
                     delivered_by(gateway, peer, &self.filter, self.topic.as_ref()).await?
                 }
-                None => waiting(gateway, &self.filter, self.topic.as_ref()).await?,
+                None => {
+                    let held = waiting(gateway, &self.filter, self.topic.as_ref()).await?;
+                    held.iter().map(|held| held.event.id).collect()
+                }
             };
             loop {
-                if self.peer.is_none() {
-                    page.extend(matches.next().await?.iter().map(|event| event.id));
-                }
-                if page.is_empty() {
+                let stored = if self.peer.is_none() { matches.next().await? } else { Vec::new() };
+                if page.is_empty() && stored.is_empty() {
                     break;
                 }
+                page.extend(
+                    stored.iter().filter(|event| !is_current(event, &spared)).map(|event| event.id),
+                );
+
                 for chunk in page.chunks(CHUNK) {
                     let removal = Removal::Events(chunk.to_vec());
                     let (store, started_at) = (gateway.store.clone(), Instant::now());

@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{Listed, STEP_BYTES, filter, marks::Marks, require_topic};
+use super::{Listed, STEP_BYTES, marks::Marks, require_topic, unlimited_selection};
 use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, Needs, topic},
     pipeline::{Audience, EventReader, LogEntry, Placement, StoreError},
@@ -52,13 +52,7 @@ impl Command for Export {
     /// Reads the event log in pages, so it never blocks writers. Later events are not included.
     async fn run(&self, gateway: &Context) -> Result<Exported, CommandError> {
         require_topic(gateway, &self.topic).await?;
-        let filter = self.filter.as_deref().map(filter).transpose()?;
-        if filter.as_ref().is_some_and(|filter| filter.words().is_some() || filter.limit.is_some())
-        {
-            return Err(CommandError::invalid(
-                "`search` and `limit` cannot be used in an export filter",
-            ));
-        }
+        let filter = unlimited_selection(self.filter.as_deref())?;
         let (store, marks) = (&*gateway.store, Marks::load(gateway, self.topic.clone()).await?);
         let until = *store.head().borrow();
         // An event that is added to another topic later has another entry in the log.
@@ -66,8 +60,7 @@ impl Command for Export {
             (if self.topic.is_some() { entry.topic == self.topic } else { entry.is_first() })
                 && entry.seq <= until
         };
-        let is_wanted =
-            |entry: &&LogEntry| filter.as_ref().is_none_or(|filter| filter.matches(&entry.event));
+        let is_wanted = |entry: &&LogEntry| filter.matches(&entry.event);
         let (steps, mut after, mut exported) = (gateway.begin(self), 0, 0);
         let (mut read, mut unreadable, mut unmarked) = (SeqSet::default(), 0, 0);
         while after < until {

@@ -1,7 +1,7 @@
 //! Imports events from a chunk of a JSONL file.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
@@ -14,12 +14,15 @@ use super::marks::{Destination, Marks};
 use crate::{
     app::GatewayCore,
     clock::unix_now,
-    commands::{Audited, Command, CommandError, Context, Needs},
+    commands::{
+        Audited, Command, CommandError, Context, Needs,
+        preview::{Counter, EventCount},
+    },
     pipeline::{
         Audience, Candidate, Origin, Outcome, Target,
         refusals::{Cause, Grounds, Subject},
     },
-    protocol::{Event, Prefix, Reason, TopicName, limits::MAX_EVENT_BYTES},
+    protocol::{Event, Prefix, PublicKey, Reason, TopicName, kinds, limits::MAX_EVENT_BYTES},
 };
 
 /// Maximum event JSON per command, in bytes, unless a single event is longer.
@@ -68,6 +71,8 @@ pub struct Imported {
     pub reasons: BTreeMap<String, u64>,
     /// The first refusals, with their line numbers.
     pub lines: Vec<(u64, String)>,
+    /// The events that are new here, or in a topic.
+    pub touched: EventCount,
 }
 
 /// Public events that were in topics that this gateway does not have.
@@ -88,6 +93,27 @@ impl NotJoined {
     }
 }
 
+impl Import {
+    /// Counts the lines that are events, without verifying them.
+    pub async fn count(&self, counter: &Counter<'_>) -> Result<EventCount, CommandError> {
+        let (routing, marks) = (&counter.core()?.routing, Marks::load(counter, None).await?);
+        let mut all = EventCount::default();
+        for line in self.events.lines().map(str::trim) {
+            if let Ok(event) = Event::parse(line)
+                && let Ok(to) = marks.read(line, &event, self.topics.as_deref(), routing)
+            {
+                all.add(count_one(&event, &to.target, &counter.owners));
+            }
+        }
+        Ok(all)
+    }
+}
+
+fn count_one(event: &Event, target: &Target, owners: &BTreeSet<PublicKey>) -> EventCount {
+    let is_marked = matches!(target, Target::Marked(marked) if marked.audience.is_private());
+    EventCount::one(event, owners, is_marked || kinds::is_for_parties_only(event.kind))
+}
+
 impl Command for Import {
     const NAME: &str = "import";
     const NEEDS: Needs = Needs::Pipeline;
@@ -97,7 +123,8 @@ impl Command for Import {
 
     async fn run(&self, gateway: &Context) -> Result<Imported, CommandError> {
         self.topics.iter().flatten().try_for_each(|name| gateway.require_joined(name))?;
-        Ok(import(self, gateway.core()?, &Marks::load(gateway, None).await?).await)
+        let (marks, owners) = (Marks::load(gateway, None).await?, gateway.owners().await?);
+        Ok(import(self, gateway.core()?, &marks, &owners).await)
     }
 
     fn audit(&self, reply: Option<&Imported>) -> Audited {
@@ -113,7 +140,12 @@ impl Command for Import {
     }
 }
 
-async fn import(command: &Import, core: &GatewayCore, marks: &Marks) -> Imported {
+async fn import(
+    command: &Import,
+    core: &GatewayCore,
+    marks: &Marks,
+    owners: &BTreeSet<PublicKey>,
+) -> Imported {
     let (ingest, mut imported) = (&core.ingest, Imported::default());
     let mut lines = (command.first..).zip(command.events.lines());
     let mut in_flight = FuturesUnordered::new();
@@ -146,6 +178,7 @@ async fn import(command: &Import, core: &GatewayCore, marks: &Marks) -> Imported
                         continue;
                     }
                     let is_isolated = matches!(&target, Target::Marked(marked) if marked.audience == Audience::Isolated);
+                    let count = count_one(&event, &target, owners);
                     let candidate = Candidate { event, origin: Origin::Import, target };
                     in_flight.push(async move {
                         let outcome = if command.budget {
@@ -153,7 +186,7 @@ async fn import(command: &Import, core: &GatewayCore, marks: &Marks) -> Imported
                         } else {
                             ingest.submit(candidate).await
                         };
-                        (number, is_isolated, not_joined, outcome)
+                        (number, is_isolated, not_joined, count, outcome)
                     });
                 }
                 Err(error) => {
@@ -163,12 +196,15 @@ async fn import(command: &Import, core: &GatewayCore, marks: &Marks) -> Imported
                 }
             }
         }
-        let Some((number, is_isolated, not_joined, outcome)) = in_flight.next().await else {
+        let Some((number, is_isolated, not_joined, count, outcome)) = in_flight.next().await else {
             break;
         };
         imported.isolated += u64::from(is_isolated && matches!(outcome, Outcome::Stored(_)));
         if !not_joined.is_empty() && outcome.refusal().is_none() {
             imported.not_joined.add(1, not_joined.iter().map(|name| (name.to_string(), 1)));
+        }
+        if matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_)) {
+            imported.touched.add(count);
         }
         imported.record(number, &outcome);
         repeats.outcomes.insert(number, outcome);

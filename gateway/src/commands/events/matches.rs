@@ -15,7 +15,7 @@ const PAGE_BYTES: usize = 4 << 20;
 
 /// Reads matching events page by page. Each page starts again at the second in which the last one ended.
 /// Newer events that arrive later are not included.
-pub(super) struct MatchPager {
+pub struct MatchPager {
     reader: Arc<dyn EventReader>,
     filter: Filter,
     scope: Scope,
@@ -36,15 +36,25 @@ impl MatchPager {
     ) -> Result<Self, CommandError> {
         super::require_topic(gateway, topic).await?;
         let filter = super::filter(filter)?;
-        Ok(Self {
+        if filter.search.as_ref().is_some_and(|search| !search.is_whole()) {
+            return Err(CommandError::invalid(
+                "the filter: part of this `search` would be ignored, so it would find too much; write 1 to 16 words \
+                 of at most 32 characters, and put those with a colon in quotation marks",
+            ));
+        }
+        Ok(Self::new(gateway, filter, topic.as_ref(), Role::Operator))
+    }
+
+    pub fn new(gateway: &Context, filter: Filter, topic: Option<&TopicName>, role: Role) -> Self {
+        Self {
             reader: gateway.store.clone(),
-            scope: topic.clone().map_or(Scope::All, Scope::Topic),
-            viewer: Arc::new(Role::Operator.into()),
+            scope: topic.cloned().map_or(Scope::All, Scope::Topic),
+            viewer: Arc::new(role.into()),
             left: filter.limit.unwrap_or(u64::MAX),
             of_last_second: HashSet::new(),
             over: filter.matches_nothing(),
             filter,
-        })
+        }
     }
 
     /// Whether the filter has `search`. Then the best matches are returned, not all.

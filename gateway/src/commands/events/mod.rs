@@ -12,16 +12,17 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use delete::{Delete, NO_WORDS};
+pub use delete::Delete;
 pub use export::Export;
 pub use import::{IMPORT_LINE, IMPORT_PART, Import, Imported};
+pub(super) use matches::MatchPager;
 pub use scan::Scan;
 pub use share::Share;
 
 use super::{CommandError, Context, Entry, entry, key_or_peer::peer_id};
 use crate::{
     pipeline::PendingReview,
-    protocol::{EventId, Filter, TopicName},
+    protocol::{EventId, Filter, TopicName, input},
 };
 
 pub const ALL: &[Entry] = &[
@@ -32,7 +33,7 @@ pub const ALL: &[Entry] = &[
     entry::<Scan>(
         "`filter`: JSON as a string [`topic`, `count`: true, with it `peer` or `waiting`: true]",
     ),
-    entry::<Delete>("`filter`: JSON as a string [`topic`, `peer`]"),
+    entry::<Delete>("`filter`: JSON as a string [`topic`, `peer`, `include_current`: true]"),
     entry::<Share>("`id` [`topic`]"),
 ];
 
@@ -49,20 +50,37 @@ pub struct Listed {
     #[serde(skip_serializing_if = "Option::is_none")]
     indexed: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    position: Option<u64>,
+    pub position: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    of: Option<u64>,
+    pub of: Option<u64>,
 }
 
 pub fn filter(text: &str) -> Result<Filter, CommandError> {
+    input::filter(text).map_err(|why| invalid_filter(text, &why))
+}
+
+/// Reads the filter of a command that acts on all its matches.
+pub fn selection(text: &str) -> Result<Filter, CommandError> {
+    input::selection(text).map_err(|why| invalid_filter(text, &why))
+}
+
+/// The same for a command that does not go from the newest event to the oldest.
+pub fn unlimited_selection(text: Option<&str>) -> Result<Filter, CommandError> {
+    let filter = selection(text.unwrap_or("{}"))?;
+    if filter.limit.is_some() {
+        return Err(CommandError::invalid("the filter: `limit` cannot be used with this command"));
+    }
+    Ok(filter)
+}
+
+fn invalid_filter(text: &str, why: &str) -> CommandError {
     // cmd.exe and Windows PowerShell do not pass them on.
     let hint = if cfg!(windows) && text.contains(':') && !text.contains('"') {
         r#"; the shell removed its quotation marks: write "{\"kinds\":[1]}" in cmd, or '{\"kinds\":[1]}' in PowerShell 5"#
     } else {
         ""
     };
-    Filter::from_text(text)
-        .map_err(|error| CommandError::invalid(format!("the filter: {error}{hint}")))
+    CommandError::invalid(format!("the filter: {why}{hint}"))
 }
 
 /// The beginning of a filter, for the audit file.
@@ -71,8 +89,7 @@ pub(super) fn shortened(filter: &str) -> &str {
 }
 
 pub(super) fn event_id(text: &str) -> Result<EventId, CommandError> {
-    let why = "not an event id; write 64 hex digits, note1… or nevent1…";
-    EventId::from_text(text).ok_or_else(|| CommandError::invalid(why))
+    input::event_id(text).map_err(CommandError::invalid)
 }
 
 /// The matching events that a peer has delivered, newest first.
@@ -91,18 +108,19 @@ async fn waiting(
     gateway: &Context,
     filter_text: &str,
     topic: Option<&TopicName>,
-) -> Result<Vec<EventId>, CommandError> {
-    let (filter, mut ids) = (filter(filter_text)?, Vec::new());
-    for PendingReview { event, placement, .. } in gateway.store.held_events().await? {
+) -> Result<Vec<PendingReview>, CommandError> {
+    let (filter, mut matches) = (filter(filter_text)?, Vec::new());
+    for held in gateway.store.held_events().await? {
+        let PendingReview { event, placement, .. } = &held;
         if filter.limit.is_none()
-            && filter.matches(&event)
+            && filter.selects(event)
             && topic.is_none_or(|topic| placement.topics.contains(topic))
             && gateway.store.locate(event.id).await?.is_none()
         {
-            ids.push(event.id);
+            matches.push(held);
         }
     }
-    Ok(ids)
+    Ok(matches)
 }
 
 /// Fails when no stored event was ever in the topic.

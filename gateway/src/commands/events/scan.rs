@@ -96,7 +96,12 @@ impl Command for Scan {
         {
             return Ok(Scanned::Count(found + count));
         }
+        // The total for a bar is counted only when there is a second page.
+        let (all, mut total) = (MatchPager::open(gateway, &self.filter, &self.topic).await?, None);
         while let page @ [_, ..] = &matches.next().await?[..] {
+            if !self.count && found > 0 && total.is_none() {
+                total = Some(all.exact_count().await?);
+            }
             found += page.len() as u64;
             if self.count {
                 steps.send(Listed { counted: Some(found), ..Listed::default() }).await;
@@ -110,7 +115,10 @@ impl Command for Scan {
                 if bytes >= STEP_BYTES || page.peek().is_none() {
                     let lines = marks.lines(&gateway.store, &events).await?;
                     events.clear();
-                    steps.send(Listed { events: Some(lines), ..Listed::default() }).await;
+                    let (position, of) = total.flatten().map(|total| (found, total)).unzip();
+                    steps
+                        .send(Listed { events: Some(lines), position, of, ..Listed::default() })
+                        .await;
                     bytes = 0;
                 }
             }

@@ -34,6 +34,18 @@ pub struct Shared {
     already: bool,
 }
 
+impl Share {
+    /// The sharing that a command without a topic releases.
+    pub async fn waiting_answer(
+        gateway: &Context,
+        id: EventId,
+    ) -> Result<DeferredSharing, CommandError> {
+        let answer = gateway.store.waiting_answers(Some(id)).await?.pop();
+        let why = format!("{id} is no answer that waits, so --topic NAME is required");
+        Ok(answer.ok_or_else(|| CommandError::invalid(why))?.sharing)
+    }
+}
+
 impl Command for Share {
     const NAME: &str = "share";
     const NEEDS: Needs = Needs::Pipeline;
@@ -50,10 +62,8 @@ impl Command for Share {
                 (Target::Shared(topic.clone()), core.private.way_out(topic))
             }
             None => {
-                let answer = gateway.store.waiting_answers(Some(id)).await?.pop();
-                let why = format!("{id} is no answer that waits, so --topic NAME is required");
-                let answer = answer.ok_or_else(|| CommandError::invalid(why))?;
-                let DeferredSharing { topics, is_trusted, .. } = answer.sharing;
+                let DeferredSharing { topics, is_trusted, .. } =
+                    Self::waiting_answer(gateway, id).await?;
                 (Target::Released { topics, is_trusted }, WayOut::PublicTopic)
             }
         };

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, sync::RelaySync},
     page::Role,
-    protocol::{PublicKey, TopicName, context::MENTION_KINDS, normal_url},
+    protocol::{PublicKey, TopicName, context::MENTION_KINDS, input},
     upstream::one_time_sync::SyncCounts,
 };
 
@@ -39,9 +39,9 @@ pub fn parts(
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OwnerBring {
-    key: PublicKey,
-    relays: Vec<String>,
-    topic: Option<TopicName>,
+    pub key: PublicKey,
+    pub relays: Vec<String>,
+    pub topic: Option<TopicName>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -64,7 +64,8 @@ impl Command for OwnerBring {
         if !gateway.store.owners().contains(&self.key) {
             return Err(CommandError::unknown(format!("{npub} is not an owner")));
         }
-        let relays: Option<Vec<String>> = self.relays.iter().map(|url| normal_url(url)).collect();
+        let relays: Option<Vec<String>> =
+            self.relays.iter().map(|url| input::relay_url(url).ok()).collect();
         let why = format!("name 1 to {MAX_RELAYS} relays, like wss://relay.example.org");
         let relays = relays.filter(|relays| (1..=MAX_RELAYS).contains(&relays.len()));
         let relays = relays.ok_or_else(|| CommandError::invalid(why))?;
@@ -85,7 +86,8 @@ impl Command for OwnerBring {
 
     fn audit(&self, _: Option<&Brought>) -> Audited {
         // Path and query may contain a token.
-        let urls = self.relays.iter().filter_map(|url| url::Url::parse(url).ok());
+        let urls =
+            self.relays.iter().filter_map(|url| url::Url::parse(&input::with_scheme(url)).ok());
         let relays = Vec::from_iter(urls.map(|url| url.origin().ascii_serialization()));
         Some(("owner_bring", json!({ "key": self.key, "relays": relays, "topic": self.topic })))
     }

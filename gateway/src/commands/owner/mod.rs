@@ -4,9 +4,9 @@ pub mod bring;
 pub mod lists;
 pub mod sharing;
 
-use std::{collections::BTreeSet, ffi::OsStr, net::SocketAddr};
+use std::{collections::BTreeSet, net::SocketAddr};
 
-use clap::{Args, builder::TypedValueParser, error::ErrorKind};
+use clap::Args;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{
     Audited, Command, CommandError, Context, Entry,
     access::rights_text,
-    entry,
+    arguments, entry,
     format::{duration, joined, table},
 };
 use crate::{
@@ -43,25 +43,6 @@ pub const ALL: &[Entry] = &[
 ];
 
 pub const KEY_HELP: &str = "The public key: npub1… or 64 hex digits";
-
-/// Parses a public key. Unlike clap's own errors, this one does not repeat the text, which may be an nsec.
-#[derive(Clone)]
-pub struct KeyParser;
-
-impl TypedValueParser for KeyParser {
-    type Value = PublicKey;
-
-    fn parse_ref(
-        &self,
-        _: &clap::Command,
-        _: Option<&clap::Arg>,
-        value: &OsStr,
-    ) -> Result<PublicKey, clap::Error> {
-        let why = "not a public key; write npub1… or 64 hex digits, and never your nsec\n";
-        PublicKey::from_text(&value.to_string_lossy())
-            .ok_or_else(|| clap::Error::raw(ErrorKind::InvalidValue, why))
-    }
-}
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct OwnerList {}
@@ -120,7 +101,7 @@ fn inbox_state(inbox: &Option<InboxStatus>) -> String {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OwnerAdd {
-    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
+    #[arg(value_name = "NPUB", value_parser = arguments::KEY, help = KEY_HELP)]
     pub key: PublicKey,
 }
 
@@ -173,8 +154,8 @@ impl Command for OwnerAdd {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OwnerRemove {
-    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
-    key: PublicKey,
+    #[arg(value_name = "NPUB", value_parser = arguments::KEY, help = KEY_HELP)]
+    pub key: PublicKey,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -267,7 +248,7 @@ impl Unsigned {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct InboxOn {
-    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
+    #[arg(value_name = "NPUB", value_parser = arguments::KEY, help = KEY_HELP)]
     key: PublicKey,
     /// Also receive at this IP address and UDP port, which become public; needs inbox.direct
     #[arg(long, value_name = "ADDR")]
@@ -305,8 +286,8 @@ impl Command for InboxOn {
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct InboxOff {
-    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
-    key: PublicKey,
+    #[arg(value_name = "NPUB", value_parser = arguments::KEY, help = KEY_HELP)]
+    pub key: PublicKey,
 }
 
 impl Command for InboxOff {

@@ -12,16 +12,15 @@ use serde_json::{Value, json};
 pub use status::{State, TimelineStatus};
 
 use super::{
-    Audited, Command, CommandError, Context, Entry, config_file, entry,
-    format::joined,
-    owner::{KEY_HELP, KeyParser},
+    Audited, Command, CommandError, Context, Entry, arguments, config_file, entry, format::joined,
+    owner::KEY_HELP,
 };
 use crate::{
     config::{Config, ConfigFile, Loaded, Sources},
     page::Role,
     pipeline::config::TopicsConfig,
     pipeline::rights::{OPENED_FOR_OWNER, Right, RightsChange},
-    protocol::{PublicKey, TopicName, normal_url},
+    protocol::{PublicKey, TopicName, input},
     upstream::{UpstreamConfig, follow::INDEX_RELAYS},
 };
 
@@ -40,7 +39,7 @@ const MAX_RELAYS: usize = 100;
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TimelineOn {
-    #[arg(value_name = "NPUB", value_parser = KeyParser, help = KEY_HELP)]
+    #[arg(value_name = "NPUB", value_parser = arguments::KEY, help = KEY_HELP)]
     pub key: PublicKey,
     /// A relay that has your follow list or relay list. Repeatable [default: well-known index relays]
     #[arg(long = "relay", value_name = "URL")]
@@ -134,11 +133,9 @@ impl TimelineOn {
 
     /// The URLs of `--relay`, normalized and without duplicates.
     fn given_relays(&self) -> Result<Vec<String>, CommandError> {
-        let urls: Option<Vec<String>> = self.relays.iter().map(|url| normal_url(url)).collect();
-        let why =
-            "not a relay URL; write it like wss://relay.example.org, without user and password";
-        let urls = urls.ok_or_else(|| CommandError::invalid(why))?;
-        Ok(merged(&[], &urls))
+        let urls =
+            self.relays.iter().map(|url| input::relay_url(url).map_err(CommandError::invalid));
+        Ok(merged(&[], &urls.collect::<Result<Vec<_>, _>>()?))
     }
 
     /// Whether the timeline also serves other keys. Their relays then stay. Otherwise the new relays replace the old.

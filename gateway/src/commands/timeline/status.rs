@@ -47,9 +47,9 @@ pub struct Timeline {
     keys: Vec<PublicKey>,
     index_relays: Vec<String>,
     authors: usize,
-    relays: usize,
+    pub relays: usize,
     /// Relays that have sent all events, and their context.
-    complete: usize,
+    pub complete: usize,
     /// Events that were stored since the stream started.
     pub new: u64,
     outbox: bool,

@@ -15,8 +15,21 @@ use crate::{
     gossip::Joining,
     page::Role,
     pipeline::JoinSource,
-    protocol::{PublicKey, TopicName, private::invite::Joinable},
+    protocol::{PublicKey, TopicName, input, private::invite::Joinable},
 };
+
+/// Refuses a name that is new here, and was probably not meant as one. `to_insist` says how to use it anyway.
+pub async fn check_new_name(
+    gateway: &Context,
+    name: &TopicName,
+    to_insist: &str,
+) -> Result<(), CommandError> {
+    let Err(why) = input::new_topic_name(name) else { return Ok(()) };
+    if gateway.require_joined(name).is_ok() || gateway.store.has_topic(name.clone()).await? {
+        return Ok(());
+    }
+    Err(CommandError::invalid(format!("{why}\nif it really is a topic's name, {to_insist}")))
+}
 
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -28,6 +41,10 @@ pub struct TopicCreate {
     #[arg(long)]
     #[serde(default)]
     pub private: bool,
+    /// Take it for a name, even if it looks like a file, a URL or part of an invite
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -35,6 +52,8 @@ pub struct Joined {
     pub name: TopicName,
     already: bool,
     url: String,
+    /// A gateway of 0.4.0 or earlier does not say.
+    private: Option<bool>,
     /// Those of the link or invite that are not chosen here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suggested_moderators: Vec<PublicKey>,
@@ -50,11 +69,24 @@ impl Joined {
     fn new(gateway: &Context, name: TopicName, joining: Joining) -> Result<Self, CommandError> {
         Ok(Self {
             url: url(gateway, &name)?,
+            private: Some(gateway.private.contains(&name)),
             name,
             already: joining == Joining::Already,
             suggested_moderators: Vec::new(),
             chosen_moderators: Vec::new(),
             is_served_at_root: false,
+        })
+    }
+
+    /// Who can read the topic.
+    fn audience(&self) -> Option<String> {
+        let name = &self.name;
+        Some(if self.private? {
+            format!("{name} is private: only gateways with an invite can join it")
+        } else {
+            format!(
+                "{name} is public: anyone who knows or guesses the name can read all of it, and write"
+            )
         })
     }
 
@@ -84,6 +116,10 @@ impl Command for TopicCreate {
 
     async fn run(&self, gateway: &Context) -> Result<Joined, CommandError> {
         let (membership, name) = (gateway.gossip()?.membership(), self.name.clone());
+        if !self.force {
+            check_new_name(gateway, &name, "add --force").await?;
+        }
+
         let joining = if self.private {
             membership.create_private(name).await?;
             Joining::Joined
@@ -101,7 +137,8 @@ impl Command for TopicCreate {
         let text = "Programs on this machine also get its events at the gateway's plain URL, and one that copies \
                     that URL may publish them.\nWe recommend serving private topics only at their own URLs. Run \
                     this, and restart:\n  nostr-gateway config set access.isolate_private_topics true";
-        reply.is_served_at_root.then(|| text.to_owned())
+        let audience = reply.audience()?;
+        Some(if reply.is_served_at_root { format!("{audience}\n{text}") } else { audience })
     }
 
     fn audit(&self, reply: Option<&Joined>) -> Audited {
@@ -132,6 +169,10 @@ pub struct TopicJoin {
     #[arg(long = "as", value_name = "NAME", value_parser = name)]
     #[serde(default, rename = "as", skip_serializing_if = "Option::is_none")]
     local_name: Option<TopicName>,
+    /// Take it for a name, even if it looks like a file, a URL or part of an invite
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 impl Command for TopicJoin {
@@ -148,6 +189,9 @@ impl Command for TopicJoin {
                 return Err(CommandError::invalid("--as is only for invites"));
             }
             Joinable::Name(name) => {
+                if !self.force {
+                    check_new_name(gateway, &name, "add --force").await?;
+                }
                 (name.clone(), membership.join(name, JoinSource::Command).await?)
             }
             Joinable::Link(link) => (link.name.clone(), membership.join_by_link(link).await?),
@@ -186,6 +230,10 @@ impl Command for TopicJoin {
 
     fn page_role(&self) -> Option<Role> {
         Some(Role::Operator)
+    }
+
+    fn advice(&self, reply: &Joined) -> Option<String> {
+        reply.audience()
     }
 
     fn text(&self, reply: &Joined) -> String {

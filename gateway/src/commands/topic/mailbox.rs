@@ -16,7 +16,7 @@ use crate::{
     gossip::{MailReach, MailboxStatus},
     page::Role,
     plural::pluralize,
-    protocol::{TopicName, private::mailbox::RelayFailure},
+    protocol::{TopicName, input, private::mailbox::RelayFailure},
 };
 
 const DISCLOSURE: &str = "\
@@ -31,15 +31,15 @@ member that this mailbox is on.
 pub struct TopicMailbox {
     /// The private topic's name
     #[arg(value_parser = name)]
-    name: TopicName,
+    pub name: TopicName,
     /// Up to four relays at which the mail for this gateway waits. They replace the present ones
     #[arg(value_name = "RELAY")]
     #[serde(default)]
-    relays: Vec<String>,
+    pub relays: Vec<String>,
     /// Turn the mailbox off, and empty its boxes
     #[arg(long, conflicts_with = "relays")]
     #[serde(default)]
-    off: bool,
+    pub off: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -69,7 +69,10 @@ impl Command for TopicMailbox {
                 uncollected = uncollected_mail(gateway, &self.name).await;
                 not_emptied = mailbox.turn_off().await?;
             }
-            (false, false) => mailbox.turn_on(&self.relays).await?,
+            (false, false) => {
+                let relays = Vec::from_iter(self.relays.iter().map(|url| input::with_scheme(url)));
+                mailbox.turn_on(&relays).await?;
+            }
             (false, true) => mailbox.check().await,
         }
         let Members { name, mailbox: status, list, .. } =
@@ -137,7 +140,7 @@ pub(super) fn text(status: &MailboxStatus) -> String {
 }
 
 /// The members that have not collected all events. None if that cannot be read, or the topic has no mailbox.
-pub(super) async fn uncollected_mail(gateway: &Context, name: &TopicName) -> Vec<MailReach> {
+pub async fn uncollected_mail(gateway: &Context, name: &TopicName) -> Vec<MailReach> {
     let members = Members::read(gateway, name).await;
     members.map(|members| members.mailbox.uncollected()).unwrap_or_default()
 }

@@ -46,9 +46,9 @@ impl Command for TopicMembers {
 pub struct TopicRemove {
     /// The private topic's name
     #[arg(value_parser = name)]
-    name: TopicName,
+    pub name: TopicName,
     /// Its name, or the beginning of its id, as `topic members` shows them
-    member: String,
+    pub member: String,
 }
 
 impl Command for TopicRemove {
@@ -89,11 +89,11 @@ impl Command for TopicRemove {
 pub struct TopicConfirm {
     /// The private topic's name
     #[arg(value_parser = name)]
-    name: TopicName,
+    pub name: TopicName,
     /// As an admin, remove this member first. Repeatable
     #[arg(long, value_name = "MEMBER")]
     #[serde(default)]
-    remove: Vec<String>,
+    pub remove: Vec<String>,
     /// Keep this member although it was removed once; an admin decides that for all members. Repeatable
     #[arg(long, value_name = "MEMBER")]
     #[serde(default)]
@@ -102,7 +102,7 @@ pub struct TopicConfirm {
     /// lacks then become public, even if the missing events are private
     #[arg(long)]
     #[serde(default)]
-    share_answers: bool,
+    pub share_answers: bool,
 }
 
 impl Command for TopicConfirm {

@@ -23,8 +23,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub use agreement::Comparisons;
-pub use join::{TopicCreate, TopicJoin};
-pub use mailbox::TopicMailbox;
+pub use join::{TopicCreate, TopicJoin, check_new_name};
+pub use mailbox::{TopicMailbox, uncollected_mail};
+pub use member_list::Members;
 pub use members::{TopicConfirm, TopicMembers, TopicRemove};
 pub use moderators::{TopicModerators, all_moderators};
 pub use private::{
@@ -36,7 +37,7 @@ pub use sync::TopicSync;
 pub(super) use text::table_of;
 
 use super::{
-    Audited, Command, CommandError, Context, Entry,
+    Audited, Command, CommandError, Context, Entry, arguments,
     budgets::{self, FormerNeighbor, Neighbor},
     entry,
     status::peer_tables,
@@ -59,8 +60,10 @@ pub const ALL: &[Entry] = &[
     entry::<CanRetire>(""),
     entry::<TopicExportAdmin>("`name`"),
     entry::<TopicLink>("`name` [`moderators`: list of keys, `no_moderators`: true]"),
-    entry::<TopicCreate>("`name` [`private`: true]"),
-    entry::<TopicJoin>("`topic`: a name, a link or an invite [`accept_moderators`: true, `as`]"),
+    entry::<TopicCreate>("`name` [`private`: true, `force`: true]"),
+    entry::<TopicJoin>(
+        "`topic`: a name, a link or an invite [`accept_moderators`: true, `as`, `force`: true]",
+    ),
     entry::<TopicModerators>("`name` [`add`, `remove`: lists of keys]"),
     entry::<TopicLeave>("`name` [`forget_admin_key`: true]"),
     entry::<TopicInvite>(
@@ -228,12 +231,12 @@ impl Command for TopicPeers {
 pub struct TopicLeave {
     /// The topic's name
     #[arg(value_parser = name)]
-    name: TopicName,
+    pub name: TopicName,
     /// Leave even if the topic's admin key is stored here. Without the key nobody can invite or exclude
     /// members or rotate the secret; save it with export-admin first
     #[arg(long)]
     #[serde(default)]
-    forget_admin_key: bool,
+    pub forget_admin_key: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -254,8 +257,8 @@ impl Command for TopicLeave {
     type Reply = Left;
 
     async fn run(&self, gateway: &Context) -> Result<Left, CommandError> {
-        let uncollected = mailbox::uncollected_mail(gateway, &self.name).await;
-        let members = member_list::Members::read(gateway, &self.name).await;
+        let uncollected = uncollected_mail(gateway, &self.name).await;
+        let members = Members::read(gateway, &self.name).await;
         let removals = members.map(|members| members.list.removals).unwrap_or_default();
         let uninformed = removals.into_iter().flat_map(|removal| removal.uninformed).collect();
         gateway.gossip()?.membership().leave(&self.name, self.forget_admin_key).await?;
@@ -292,7 +295,7 @@ pub struct TopicLink {
     #[serde(skip)]
     pub qr: bool,
     /// Suggest this moderator instead of those that you have chosen. Repeatable, up to four times
-    #[arg(long = "moderator", value_name = "KEY", value_parser = crate::commands::owner::KeyParser)]
+    #[arg(long = "moderator", value_name = "KEY", value_parser = arguments::KEY)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moderators: Vec<PublicKey>,
     /// Suggest no moderators

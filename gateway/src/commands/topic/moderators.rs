@@ -13,9 +13,8 @@ use serde_json::{Value, json};
 use super::name;
 use crate::{
     commands::{
-        Audited, Command, CommandError, Context,
+        Audited, Command, CommandError, Context, arguments,
         format::joined,
-        owner::KeyParser,
         plugin::{
             self, PluginRescan,
             settings::{Settings, SettingsFile},
@@ -150,11 +149,11 @@ pub struct TopicModerators {
     #[arg(value_parser = name)]
     pub name: TopicName,
     /// Choose this moderator: npub1… or 64 hex digits. Repeatable
-    #[arg(long, value_name = "KEY", value_parser = KeyParser)]
+    #[arg(long, value_name = "KEY", value_parser = arguments::KEY)]
     #[serde(default)]
     pub add: Vec<PublicKey>,
     /// Drop this moderator, and show again what they have hidden. Repeatable
-    #[arg(long, value_name = "KEY", value_parser = KeyParser)]
+    #[arg(long, value_name = "KEY", value_parser = arguments::KEY)]
     #[serde(default)]
     pub remove: Vec<PublicKey>,
 }

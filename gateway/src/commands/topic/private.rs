@@ -16,15 +16,15 @@ use crate::{
     commands::{
         Audited, Command, CommandError, Context,
         access::rights_text,
+        arguments,
         format::{escaped, qr_code},
         peer_names::checked_name,
-        times,
     },
     gossip::{Joining, MemberList},
     page::Role,
     pipeline::rights::{Right, RightsChange},
     protocol::{
-        PublicKey, TopicName,
+        PublicKey, TopicName, input,
         private::{admin_key::AdminKey, invite::Invite},
         topic_link::TopicLink,
     },
@@ -35,7 +35,7 @@ use crate::{
 pub struct TopicInvite {
     /// The private topic's name
     #[arg(value_parser = name)]
-    name: TopicName,
+    pub name: TopicName,
     /// Valid for one gateway only
     #[arg(long)]
     #[serde(default)]
@@ -45,7 +45,7 @@ pub struct TopicInvite {
     #[serde(default, rename = "for", skip_serializing_if = "Option::is_none")]
     holder: Option<String>,
     /// Suggest this moderator instead of those that you have chosen. Repeatable, up to four times
-    #[arg(long = "moderator", value_name = "KEY", value_parser = crate::commands::owner::KeyParser)]
+    #[arg(long = "moderator", value_name = "KEY", value_parser = arguments::KEY)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moderators: Vec<PublicKey>,
     /// Suggest no moderators
@@ -112,14 +112,14 @@ impl Command for TopicInvite {
 pub struct TopicRotate {
     /// The private topic's name
     #[arg(value_parser = name)]
-    name: TopicName,
+    pub name: TopicName,
     /// Exclude this member. Repeatable
     #[arg(long, value_name = "ENDPOINT")]
     #[serde(default)]
-    exclude: Vec<String>,
+    pub exclude: Vec<String>,
     /// How long events under the old secret are still accepted, e.g. 90s, 10m or 2h
-    #[arg(long = "grace", value_name = "TIME", value_parser = times::seconds)]
-    grace_s: Option<u64>,
+    #[arg(long = "grace", value_name = "TIME", value_parser = input::seconds)]
+    pub grace_s: Option<u64>,
 }
 
 impl Command for TopicRotate {
@@ -257,9 +257,9 @@ pub type TopicDisallow = SiteAccess<false>;
 pub struct SiteAccess<const ALLOW: bool> {
     /// The private topic's name
     #[arg(value_parser = name)]
-    name: TopicName,
+    pub name: TopicName,
     /// A web client's address, like https://client.example, or a guest's npub
-    origin: String,
+    pub origin: String,
 }
 
 /// Ends the access of all guests of a topic, also of banned ones. Returns their npubs.
@@ -286,7 +286,7 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
     type Reply = SiteChange;
 
     async fn run(&self, gateway: &Context) -> Result<SiteChange, CommandError> {
-        let (running, guest) = (gateway.running()?, PublicKey::from_text(self.origin.trim()));
+        let (running, guest) = (gateway.running()?, input::public_key(&self.origin).ok());
         let mut changed = running.sites.change(self.name.clone(), &self.origin, ALLOW).await?;
         if ALLOW && guest.is_some() {
             let mut relay = running.relay_url.trim_end_matches('/').to_owned();

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::files_are;
 use crate::{
-    commands::{Audited, Command, CommandError, Context, format::escaped},
+    commands::{Audited, Command, CommandError, Context, format::escaped, lost_files},
     pipeline::files::MemberScope,
     plural::pluralize,
     protocol::TopicName,
@@ -26,6 +26,9 @@ pub struct Retirement {
     waiting_events: u64,
     /// Uploads that are in no topic. They do not decide the answer.
     unposted_files: u64,
+    /// Own files that are not on the disk any more. They decide the answer if no member has them.
+    #[serde(default)]
+    lost_files: u64,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -112,6 +115,7 @@ impl Command for CanRetire {
             topics,
             waiting_events,
             unposted_files: gateway.running()?.files.unposted(),
+            lost_files: gateway.lost_files().await,
         })
     }
 
@@ -146,6 +150,7 @@ impl Command for CanRetire {
             let events = pluralize(reply.waiting_events, "event waits", "events wait");
             lines.push(format!("{events} here; see `nostr-gateway waiting`"));
         }
+        lines.extend(lost_files::warning(reply.lost_files));
         if reply.unposted_files > 0 {
             lines.push(format!(
                 "{} in no private topic, and so only here",

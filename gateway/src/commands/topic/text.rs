@@ -18,12 +18,22 @@ pub fn table_of(topics: &[TopicStatus]) -> String {
             JoinSource::Config => "topics.join".to_owned(),
             how => plain(how),
         };
-        vec![topic.name.to_string(), state(topic), topic.neighbors.len().to_string(), joined_by]
+        let access = if topic.private { "private" } else { "public" }.to_owned();
+        vec![
+            topic.name.to_string(),
+            state(topic),
+            topic.neighbors.len().to_string(),
+            joined_by,
+            access,
+        ]
     };
     if topics.is_empty() {
         return "no topics joined; join one with `nostr-gateway topic join NAME`\n".to_owned();
     }
-    table(&["TOPIC", "STATE", "NEIGHBORS", "JOINED BY"], &Vec::from_iter(topics.iter().map(row)))
+    table(
+        &["TOPIC", "STATE", "NEIGHBORS", "JOINED BY", "ACCESS"],
+        &Vec::from_iter(topics.iter().map(row)),
+    )
 }
 
 /// Like `joined 3`, `alone` or `failed: REASON`.

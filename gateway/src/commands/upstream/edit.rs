@@ -12,15 +12,14 @@ use url::Url;
 use super::{earlier_streams::EarlierStreams, probe::RelayProbe};
 use crate::{
     commands::{
-        Audited, Command, CommandError, Context, config_file, events,
+        Audited, Command, CommandError, Context, arguments, config_file, events,
         format::{escaped, joined},
-        owner::KeyParser,
         topic,
     },
     config::{ConfigFile, Sources, stream_warning},
     page::Role,
     pipeline::budget::BudgetConfig,
-    protocol::{Filter, PublicKey, TopicName, normal_url},
+    protocol::{Filter, PublicKey, TopicName, input, normal_url},
     upstream::{
         self, StreamError, UpstreamConfig,
         config::{Direction, History},
@@ -32,28 +31,28 @@ use crate::{
 #[serde(deny_unknown_fields)]
 pub struct UpstreamAdd {
     /// The relay, e.g. wss://relay.example.org
-    #[arg(value_name = "URL")]
+    #[arg(value_name = "URL", value_parser = arguments::RELAY)]
     pub url: String,
     /// The topic that gets the relay's events, or whose events are sent to it. It is joined if necessary.
     /// Repeatable
     #[arg(long = "topic", value_name = "NAME", value_parser = topic::name)]
     #[serde(default)]
-    topics: Vec<TopicName>,
+    pub topics: Vec<TopicName>,
     /// Read everyone that this key follows, each from their own relays. The relay at URL is then used to find
     /// follow lists and relay lists, and to read authors who have no relay list. Repeatable
-    #[arg(long, value_name = "KEY", value_parser = KeyParser)]
+    #[arg(long, value_name = "KEY", value_parser = arguments::KEY)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    follow: Vec<PublicKey>,
+    pub follow: Vec<PublicKey>,
     /// down (from the relay), up (to it) or both
     #[arg(long, default_value = "down", value_parser = direction)]
     #[serde(default)]
-    direction: Direction,
+    pub direction: Direction,
     /// The stream's name [default: the relay's host]
     #[arg(long)]
-    name: Option<String>,
-    /// How much of the past to transfer: all, none, or like 30d [default: all from the relay, none to it]
+    pub name: Option<String>,
+    /// How much of the past to transfer: all, none, or like 30d or 6mo [default: all from the relay, none to it]
     #[arg(long, value_name = "SPAN")]
-    history: Option<History>,
+    pub history: Option<History>,
     /// Only events of these kinds, e.g. 0,1
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     #[serde(default)]
@@ -64,7 +63,7 @@ pub struct UpstreamAdd {
     /// Also transfer the context of these events: profiles, what they answer or quote, and their answers
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    context: bool,
+    pub context: bool,
     /// Refuse what plugins hide on arrival, so that other members of the topic do not get it
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -96,17 +95,24 @@ pub struct StreamAdded {
 }
 
 impl UpstreamAdd {
-    fn normal_url(&self) -> Result<String, CommandError> {
-        // The text is not repeated: it may contain a password.
-        let why =
-            "not a relay URL; write it like wss://relay.example.org, without user and password";
-        normal_url(&self.url).ok_or_else(|| CommandError::invalid(why))
+    pub fn normal_url(&self) -> Result<String, CommandError> {
+        input::relay_url(&self.url).map_err(CommandError::invalid)
     }
 
-    fn whole_filter(&self) -> Result<Filter, CommandError> {
+    pub async fn check_topics(&self, gateway: &Context) -> Result<(), CommandError> {
+        for name in &self.topics {
+            topic::check_new_name(gateway, name, "join it first with `topic join --force`").await?;
+        }
+        Ok(())
+    }
+
+    pub fn whole_filter(&self) -> Result<Filter, CommandError> {
         let kinds = (!self.kinds.is_empty()).then(|| json!({ "kinds": self.kinds }).to_string());
         match (&self.filter, &kinds) {
             (Some(_), Some(_)) => Err(CommandError::invalid("give either a filter or kinds")),
+            (Some(filter), None) if self.direction.is_up() => {
+                events::unlimited_selection(Some(filter))
+            }
             (Some(filter), None) | (None, Some(filter)) => events::filter(filter),
             (None, None) => Ok(Filter::default()),
         }
@@ -213,7 +219,9 @@ impl Command for UpstreamAdd {
 
     fn audit(&self, reply: Option<&StreamAdded>) -> Audited {
         // Path and query may contain a token.
-        let relay = Url::parse(&self.url).ok().map(|url| url.origin().ascii_serialization());
+        let relay = Url::parse(&input::with_scheme(&self.url))
+            .ok()
+            .map(|url| url.origin().ascii_serialization());
         let (name, direction) = (reply.map(|reply| &reply.name), self.direction);
         let details =
             json!({ "name": name, "relay": relay, "direction": direction, "topics": self.topics });
@@ -258,6 +266,7 @@ impl Command for UpstreamTry {
 
     async fn run(&self, gateway: &Context) -> Result<Findings, CommandError> {
         let (core, add) = (gateway.core()?, &self.0);
+        add.check_topics(gateway).await?;
         let url = Url::parse(&add.normal_url()?).map_err(CommandError::invalid)?;
         let (filter, mut options) = (add.whole_filter()?, core.client_options.clone());
         if add.auth {

@@ -2,6 +2,7 @@
 
 declare namespace Reply {
 	interface ByCommand {
+		"preview": PreviewReply;
 		"status": GatewayStatus;
 		"peers": PeerList;
 		"problem_retry": ListedProblems;
@@ -221,6 +222,14 @@ declare namespace Reply {
 		members: number;
 		name: TopicName;
 	};
+	type EventCount = {
+		count: number;
+		is_partial: boolean;
+		newest: number | null;
+		of_owners: number;
+		oldest: number | null;
+		private: number;
+	};
 	type EventId = string;
 	type EventLocation = {
 		audience: string;
@@ -372,6 +381,7 @@ declare namespace Reply {
 		chosen_moderators?: Array<PublicKey>;
 		is_served_at_root?: boolean;
 		name: TopicName;
+		private: boolean | null;
 		suggested_moderators?: Array<PublicKey>;
 		url: string;
 	};
@@ -667,6 +677,12 @@ declare namespace Reply {
 		pool: Pool;
 		topic: TopicName | null;
 	};
+	type PreviewReply = {
+		action: string;
+		events: EventCount | null;
+		lines: Array<string>;
+		notes: Array<string>;
+	};
 	type PrivateStatus = {
 		admin: string;
 		epoch: number | null;
@@ -689,7 +705,7 @@ declare namespace Reply {
 		since: number;
 		subject: string;
 	};
-	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "size_limit_reached" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unsaved" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_list_missing" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
+	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "size_limit_reached" | "size_limit_too_small" | "secrets_unreadable" | "address_missing" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unsaved" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_list_missing" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
 	type PublicKey = string;
 	type PublishState = "sending" | "away" | "idle" | "slower" | "paused" | "waiting";
 	type PublishStatus = {
@@ -1067,7 +1083,10 @@ declare namespace Reply {
 		damaged_files: Array<string>;
 		events: number;
 		file: string;
+		has_configuration: boolean;
 		holds: Array<string>;
+		left_out?: Array<string>;
+		lost_files: number;
 		plugin_files: number;
 		secrets: Secrets;
 		secrets_fault?: string | null;

@@ -10,7 +10,7 @@ use std::{
 use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
-use super::{BackupError, BackupFile, TABLE, copy_all, topic_files};
+use super::{BackupError, BackupFile, CONFIGURATION, TABLE, copy_all, topic_files};
 use crate::{damage, sqlite};
 
 /// The files with the secrets of a gateway.
@@ -183,7 +183,7 @@ fn is_ours(name: &str) -> bool {
     let rest: Vec<_> = parts.collect();
     match first.to_str() {
         Some("secrets.age" | "secrets.key" | "keyring.json" | "grants.toml") => rest.is_empty(),
-        Some("plugins") => {
+        Some("plugins" | CONFIGURATION) => {
             !rest.is_empty() && rest.iter().all(|part| matches!(part, Component::Normal(_)))
         }
         _ => false,

@@ -1,5 +1,6 @@
 //! The tables with the facts about files: uploads, the notes that name hashes, and the topics of each file.
 
+pub(crate) mod absent;
 mod facts;
 pub(crate) mod notes;
 mod restore;

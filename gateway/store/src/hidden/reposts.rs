@@ -30,6 +30,15 @@ impl Store {
         Ok(result.recv().map_err(|_| StoreError::Closed)??)
     }
 
+    /// The reposts that the ban of an event removes with it. Blocks.
+    ///
+    /// # Errors
+    /// When the database cannot be read.
+    pub fn reposts_to_ban(&self, id: EventId) -> Result<Vec<EventId>, StoreError> {
+        let reposts = self.reposts_of(id)?.into_iter();
+        Ok(reposts.filter(|repost| !repost.is_allowed).map(|repost| repost.id).collect())
+    }
+
     /// Applies the saved decisions about an event to its stored reposts. Blocks.
     pub(super) fn update_reposts(&self, id: EventId) -> Result<(), StoreError> {
         let reposts = self.reposts_of(id)?;

@@ -11,7 +11,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    StoreError,
+    Audience, StoreError,
     budget::{Class, UsedLists},
 };
 use nostr_gateway_protocol::PublicKey;
@@ -19,7 +19,6 @@ use rusqlite::Connection;
 use serde::Serialize;
 
 use super::{
-    CHUNK,
     hidden_first::HiddenPass,
     rule::Rule,
     selection::{self, Evictor},
@@ -27,6 +26,8 @@ use super::{
     vacuum,
 };
 use crate::{
+    accounts::{self, AccountUse},
+    audience,
     config::{RetentionConfig, StorageConfig},
     open,
     tables::rights::LISTED_KEYS,
@@ -85,6 +86,10 @@ pub struct RetentionForecast {
     pub rules: Vec<KindSummaries>,
     /// An estimate for `storage.max_bytes`, if that is set.
     pub size: Option<KindSummaries>,
+    /// How many of all these are private.
+    pub private: u64,
+    /// What counts for the budgets now.
+    pub accounts: Vec<AccountUse>,
 }
 
 /// Predicts the removals in a data directory at the Unix time `now`. Blocks.
@@ -107,16 +112,17 @@ pub fn forecast_retention(
     let expired = run.take_kinds();
     let rules = rules.iter().map(|rule| selection::apply(&run, rule).map(|_| run.take_kinds()));
     let rules = rules.collect::<Result<_, _>>()?;
-    let size = match settings.storage.max_bytes {
-        0 => None,
-        max_bytes => {
+    let size = match settings.storage.size_limit() {
+        None => None,
+        Some(max_bytes) => {
             let search = if settings.storage.search { size::search_bytes(data_dir) } else { 0 };
             run.estimate_size_limit(stored, max_bytes, search)?;
             Some(run.take_kinds())
         }
     };
     let Total { events: stored_events, bytes: stored_bytes } = stored;
-    Ok(RetentionForecast { stored_events, stored_bytes, expired, rules, size })
+    let (private, accounts) = (run.marked.borrow().private, accounts::all(&snapshot)?);
+    Ok(RetentionForecast { stored_events, stored_bytes, expired, rules, size, private, accounts })
 }
 
 fn check_format(connection: &Connection) -> Result<(), StoreError> {
@@ -153,6 +159,7 @@ struct MarkedEvents {
     totals: BTreeMap<(i64, u16), Total>,
     /// Those of the current cause.
     kinds: KindSummaries,
+    private: u64,
 }
 
 impl<'a> DryRun<'a> {
@@ -228,16 +235,7 @@ impl<'a> DryRun<'a> {
         }
         HiddenPass::new(Class::Kept).remove(self, ordinary, over())?;
         for rule in [ordinary, &size::messages_rule(), exempt] {
-            let removed =
-                selection::remove_oldest(self, rule, Class::Kept, u64::MAX, over())?.events;
-            let events = removed.next_multiple_of(CHUNK as u64) - removed;
-            selection::remove_oldest(
-                self,
-                rule,
-                Class::Kept,
-                u64::MAX,
-                Total { events, ..Total::ALL },
-            )?;
+            selection::remove_oldest(self, rule, Class::Kept, u64::MAX, over())?;
         }
         Ok(())
     }
@@ -293,6 +291,9 @@ impl Evictor for DryRun<'_> {
                 read.query_row([row], |found| found.try_into())?;
             let (time, bytes) = (Some(created_at.cast_unsigned()), bytes.unsigned_abs());
             *marked.rows.entry(row / 64).or_default() |= 1 << (row % 64);
+            // The oldest formats have no audience.
+            let audience = audience::of_row(self.database, row);
+            marked.private += u64::from(audience.is_ok_and(Audience::is_private));
             let event = EventSummary { events: 1, bytes, oldest: time, newest: time };
             let of_kind = marked.kinds.entry(kind).or_default();
             *of_kind = EventSummary::sum([&*of_kind, &event]);

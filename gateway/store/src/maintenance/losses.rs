@@ -24,6 +24,12 @@ const FORGET_MAIL_RECEIPTS: &str = "UPDATE private_topics \
 impl Store {
     /// The problem that the limit removes kept events or cannot be met, unless it was dismissed for this limit.
     pub(crate) async fn size_limit_problem(&self) -> Result<Option<Problem>, StoreError> {
+        if let Some(effect) = self.config.size_limit_fault() {
+            let problem = Problem::new(ProblemCode::SizeLimitTooSmall, "", effect);
+            let remedy = "write the size with a unit, like 500MB, and restart";
+            return Ok(Some(problem.remedy(remedy, "config set storage.max_bytes BYTES")));
+        }
+
         let max_bytes = self.config.max_bytes;
         if max_bytes == 0 || self.saved_number(ACCEPTED_LIMIT).await? == max_bytes {
             return Ok(None);

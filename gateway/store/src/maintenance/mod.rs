@@ -149,10 +149,8 @@ impl Maintenance {
         let (sender, stop) = bounded(0);
         let database = open::reader(&data_dir.join("gateway.db"))?;
         let rules: Vec<Rule> = retention.iter().cloned().map(Rule::new).collect();
-        let size_limit = match storage.max_bytes {
-            0 => None,
-            max_bytes => Some(SizeLimit::load(&database, max_bytes)?),
-        };
+        let size_limit =
+            storage.size_limit().map(|max| SizeLimit::load(&database, max)).transpose()?;
         let all = rules.iter().chain(size_limit.iter().flat_map(SizeLimit::rules));
         retention_filter.set(all.map(Rule::entry).collect());
         let maintenance = Self {

@@ -29,6 +29,11 @@ impl Store {
         Box::new(RightsTables(self.clone()))
     }
 
+    /// The owners that commands have added, and those of the last start's configuration.
+    pub async fn saved_owners(&self) -> Result<BTreeSet<PublicKey>, StoreError> {
+        self.query(|connection| Ok(saved_owners(connection)?)).await
+    }
+
     /// Identifies each change of access that this database has seen.
     pub async fn access_versions(&self) -> Result<BTreeSet<i64>, StoreError> {
         let versions = self.select("SELECT version FROM access_versions", (), |row| row.get(0));
@@ -53,6 +58,11 @@ impl RightsStore for RightsTables {
         });
         async { saved.await.map(drop) }.boxed()
     }
+}
+
+pub(crate) fn saved_owners(connection: &Connection) -> rusqlite::Result<BTreeSet<PublicKey>> {
+    let mut select = connection.prepare("SELECT pubkey FROM owners")?;
+    select.query_map([], |row| row.get(0).map(PublicKey))?.collect()
 }
 
 pub(crate) fn read(connection: &Connection) -> rusqlite::Result<SavedRights> {

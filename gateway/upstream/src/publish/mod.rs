@@ -147,9 +147,7 @@ impl RelayPublisherConfig {
             return Ok(cursor);
         }
         let (started_at, at) = self.started_at;
-        let since = self.history.since(at);
-        let seq = if self.history == History::None { started_at } else { 0 };
-        let cursor = PublishCursor { seq, started_at, since, saved_at: at };
+        let cursor = self.history.first_cursor(started_at, at);
         self.store.save_publish_cursor(self.relay(), cursor, Vec::new()).await?;
         Ok(cursor)
     }

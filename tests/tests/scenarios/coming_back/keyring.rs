@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nostr_gateway_tests::{GatewayBuilder, Keyring, SessionBus};
+use nostr_gateway_tests::{GatewayBuilder, Keyring};
 use tokio::time::Instant;
 
 use super::support::{Home, TIMEOUT, banner, destroy};
@@ -15,14 +15,17 @@ fn builder() -> GatewayBuilder {
     GatewayBuilder::new(GATEWAY, "A").unset("secrets", "store")
 }
 
-async fn assert_start_waits(keyring: &Keyring, next_session: impl Future<Output = SessionBus>) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs D-Bus and gnome-keyring"]
+async fn a_start_waits_for_a_silent_keyring_until_it_is_stopped() {
+    let keyring = Keyring::create();
     let (builder, session) = (builder(), keyring.unlocked().await);
     let mut gateway = session.for_gateway(builder.clone()).start().await;
     assert_eq!(gateway.status().await["secrets"], "keyring");
     gateway.interrupt().await;
     drop(session);
 
-    let session = next_session.await;
+    let session = keyring.with_service_that_hangs().await;
     let builder = session.for_gateway(builder);
     let mut limited = builder.clone().set("secrets", "timeout_ms", "500").spawn();
     assert_eq!(limited.exit(TIMEOUT).await.code(), Some(1), "a changed timeout is a limit");
@@ -33,20 +36,6 @@ async fn assert_start_waits(keyring: &Keyring, next_session: impl Future<Output 
     child.signal("TERM");
     child.exit(TIMEOUT).await;
     assert!(!builder.data_dir().join("secrets.age").exists(), "it has created another identity");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs D-Bus and gnome-keyring"]
-async fn a_start_waits_for_a_locked_keyring_until_it_is_stopped() {
-    let keyring = Keyring::create();
-    assert_start_waits(&keyring, keyring.locked()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs D-Bus and gnome-keyring"]
-async fn a_start_waits_for_a_silent_keyring_until_it_is_stopped() {
-    let keyring = Keyring::create();
-    assert_start_waits(&keyring, keyring.with_service_that_hangs()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,6 +27,7 @@ program = ["./reject.sh"]
 "#;
 
 const PROGRAM: &str = r#"#!/bin/sh
+echo > "$0.started"
 while read -r line; do
     id=${line#*\"id\":\"}
     printf '{"id":"%s","action":"reject","msg":"blocked: closed today"}\n' "${id%%\"*}"
@@ -110,12 +111,23 @@ async fn certificates_and_plugins_move_twice() {
     let builder = with_program(builder()).set("tls", "listen", "['127.0.0.3:0']");
     let old = certificate.install(builder).start().await;
     assert_program_runs(&old.url()).await;
+    fs::remove_file(old.config_file().with_file_name("own-plugins/closed/reject.sh.started"))
+        .unwrap();
     let old_folder = old.data_dir().parent().unwrap().to_owned();
     home.back_up_with_key(&old).await;
     destroy(old).await;
 
-    for _ in 0..2 {
+    for is_first in [true, false] {
         let restored = home.run("restore backup").await;
+        let found = std::process::Command::new("find")
+            .args([&home.path(""), "-name", "*.started"])
+            .output();
+        let has_marker = !found.unwrap().stdout.is_empty();
+        assert_eq!(
+            has_marker, !is_first,
+            "a restore runs no program; only the second backup has the marker"
+        );
+
         let new = home.start_restored().await;
         assert_eq!(tls::presented(&banner(&new, "tls")).await.as_ref(), Some(&certificate.der));
         assert_program_runs(&banner(&new, "relay")).await;
@@ -203,4 +215,26 @@ async fn a_plain_backup_has_no_configuration_and_needs_its_key() {
     let refused = home.try_run("restore backup").await;
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(output(&refused).contains("secrets.key"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_gateway_restarts_with_the_rules_of_the_backup() {
+    let (home, listed) = (Home::create(), format!("['{}']", Keys::generate().public_key()));
+    let closed =
+        builder().env("NOSTR_GATEWAY_ACCESS__WRITE", "list").set("access", "pubkeys", &listed);
+    let mut old = closed.start().await;
+    old.interrupt().await;
+
+    // This command lacks the variable of the stopped gateway.
+    home.run(&format!("backup backup --with-key --data-dir {}", old.data_dir().display())).await;
+    destroy(old).await;
+
+    let new = home.start("run --listen 127.0.0.1:0 --admin 127.0.0.1:0").await;
+    home.run("restore backup --force").await;
+    let status = home.status().await;
+    assert_eq!(column(&status["problems"], "code"), ["access_unconfirmed"]);
+
+    let mut client = RawClient::connect(status["relay"].as_str().unwrap()).await;
+    assert!(!client.publish(&events::note(&Keys::generate(), "hello")).await.0);
+    stop(new).await;
 }

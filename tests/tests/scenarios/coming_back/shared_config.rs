@@ -108,4 +108,7 @@ async fn an_edit_for_a_stopped_gateway_changes_the_file_of_its_last_start() {
     assert_no_warning(&home.run("config set relay.name changed --data-dir second").await);
     assert_eq!(home.read(STANDARD_CONFIG), standard);
     assert!(home.read("second.toml").contains("changed"));
+
+    // Nor do the limits of the first gateway apply to its events.
+    assert!(home.run("retention --dry-run --data-dir second").await.contains("second.toml"));
 }

@@ -28,7 +28,7 @@ async fn a_relay_is_tried_first_and_never_gets_the_gateways_key() {
         (forgetful.url(), "does not return it"),
         (paid.url(), "pay first"),
         (dead, "cannot hold mail"),
-        ("relay.example".to_owned(), "not the URL of a relay"),
+        ("relay".to_owned(), "not the URL of a relay"),
     ] {
         let refused = ada.command(&["topic", "mailbox", "den", &good.url(), &url]).await;
         assert!(refused.code != Some(0) && refused.stderr.contains(&url), "{refused:?}");

@@ -63,7 +63,7 @@ pub async fn moved(new: GatewayBuilder) -> Gateway {
     friend(&old, "gone").await.interrupt().await;
     let file = backup(&old, "").await;
     old.interrupt().await;
-    new.command(&["restore", &file]).await.assert_success();
+    assert_eq!(new.command(&["restore", &file]).await.code, Some(1), "the key is still missing");
     fs::copy(old.data_dir().join("secrets.key"), new.data_dir().join("secrets.key")).unwrap();
     new.start().await
 }

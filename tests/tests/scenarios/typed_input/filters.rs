@@ -134,7 +134,12 @@ async fn a_route_with_a_search_selects_only_events_with_its_words() {
 
     let mut table = Table::default();
     for (topic, search, expected) in rows {
-        let routed = contents(&gateway, &format!("export --topic {topic}")).await;
+        let export = format!("export --topic {topic}");
+        if expected.is_empty() {
+            table.exits(search, &run(&gateway, &export).await, 1, &["no stored event"]);
+            continue;
+        }
+        let routed = contents(&gateway, &export).await;
         table.check(search, routed == expected, &format!("{expected:?}"), &routed);
     }
     table.finish();

@@ -20,8 +20,8 @@ use super::{
 /// The events that a command touches: all, those of owners, and private ones.
 type Counts = [u64; 3];
 
-fn counts_json([count, of_owners, private]: Counts) -> Value {
-    json!({ "count": count, "of_owners": of_owners, "private": private })
+fn counts_of(preview: &Value) -> Counts {
+    ["count", "of_owners", "private"].map(|name| preview["events"][name].as_u64().unwrap_or(0))
 }
 
 /// Reads the state that a dry run must not change.
@@ -65,7 +65,7 @@ async fn check_preview(table: &mut Table, gateway: &Gateway, line: &str, counts:
 
     let mut fragments = vec![action.to_lowercase()];
     if let Some(counts) = counts {
-        table.equal(line, &preview["events"], &counts_json(counts));
+        table.equal(line, counts_of(&preview), counts);
         let named = counts.into_iter().zip(["event", "of owners", "private"]);
         fragments.extend(named.filter(|(n, _)| *n > 0).map(|(n, name)| format!("{n} {name}")));
     }
@@ -108,15 +108,14 @@ async fn commands_for_events_and_owners_have_a_preview() {
     publish(&gateway, "den", &private).await;
     publish(&gateway, "town", &hidden).await;
     stdout(&gateway, &format!("hide {}", hidden[0].id)).await;
-    write_events(&gateway, "new.jsonl", &[&owner, &author].map(|keys| events::note(keys, "new")));
+    write_events(&gateway, "new.jsonl", &[events::note(&owner, "new")]);
 
     let rows: &[(&str, _)] = &[
         (&format!("share {} --topic town", private[0].id), Some([1, 1, 1])),
         (&format!("unhide {}", hidden[0].id), Some([1, 0, 0])),
         (&format!("ban --event {}", hidden[0].id), Some([1, 0, 0])),
         (&format!("ban {}", author.public_key()), Some([5, 0, 2])),
-        (&format!("allow {}", author.public_key()), None),
-        ("import new.jsonl --topic town", None),
+        ("import new.jsonl --topic town", Some([1, 1, 0])),
         (&format!("inbox off {key}"), None),
         (&format!("owner remove {key}"), None),
         (&format!("owner bring {key} {} --topic town", relay.url()), None),
@@ -168,12 +167,23 @@ async fn commands_for_streams_and_settings_have_a_preview() {
     let add = format!("upstream add {} --name news --direction up --history all", relay.url());
     check_preview(&mut table, &gateway, &format!("{add} --topic town"), Some([3, 3, 0])).await;
 
-    stdout(&gateway, "upstream pause news").await;
-    for line in [
-        "upstream resume news",
-        "config set storage.max_bytes 500000000",
-        "config unset storage.max_bytes",
-    ] {
+    // What waits counts, however old it is.
+    stdout(&gateway, "upstream remove news").await;
+    stdout(
+        &gateway,
+        &format!("upstream add {} --name later --direction up --topic town", relay.url()),
+    )
+    .await;
+    publish(&gateway, "town", &[events::note(&owner, "sent")]).await;
+    poll_until("the stream sends", TIMEOUT, async || {
+        (gateway.stream("later").await["sent"] == 1).then_some(())
+    })
+    .await;
+    stdout(&gateway, "upstream pause later").await;
+    publish(&gateway, "town", &[events::event(&owner, 1, "old", &[], events::now() - 3_600)]).await;
+    check_preview(&mut table, &gateway, "upstream resume later", Some([1, 1, 0])).await;
+
+    for line in ["config set storage.max_bytes 500000000", "config set topics.default town"] {
         check_preview(&mut table, &gateway, line, None).await;
     }
     table.finish();
@@ -198,7 +208,8 @@ async fn commands_for_reviews_and_plugins_have_a_preview() {
     }
 
     let rows: &[(&str, _)] = &[
-        (&format!("review approve {} {}", notes[0].id, notes[1].id), Some([2, 0, 0])),
+        (&format!("review approve {}", notes[0].id), Some([1, 0, 0])),
+        (&format!("allow --event {}", notes[1].id), Some([1, 0, 0])),
         (&format!("review reject {}", notes[2].id), Some([1, 0, 0])),
         ("plugin remove ask", None),
     ];
@@ -263,7 +274,7 @@ async fn the_control_socket_previews_a_request() {
         tokio::time::timeout(TIMEOUT, socket.read_to_string(&mut reply)).await.unwrap().unwrap();
 
         let preview: Value = serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap();
-        assert_eq!(preview["events"], counts_json([5, 0, 2]), "{request}: {preview}");
+        assert_eq!(counts_of(&preview), [5, 0, 2], "{request}: {preview}");
     }
     assert_eq!(snapshot(&gateway).await, before);
 }
@@ -299,9 +310,48 @@ async fn the_page_previews_only_commands_that_it_may_run() {
 
     let response = post("/page/command", &session, &preview_of(&ban)).await;
     let preview: Value = serde_json::from_str(&response.body).unwrap_or_default();
-    table.check("ban", preview["events"] == counts_json([5, 0, 2]), "the counts", &response);
+    table.check("ban", counts_of(&preview) == [5, 0, 2], "the counts", &response);
     assert_eq!(contents(&gateway, "export").await.len(), 5);
 
     assert_eq!(post("/page/command", &session, &ban).await.status, 200);
     table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_stream_that_is_added_again_says_that_it_catches_up() {
+    let gateway = with_notes(&Keys::generate()).await;
+    let relay = ScriptedRelay::start(Script::default()).await;
+    let add = format!("upstream add {} --direction up --topic town", relay.url());
+    stdout(&gateway, &format!("{add} --name news --history all")).await;
+    poll_until("the notes are sent", TIMEOUT, async || {
+        (gateway.stream("news").await["sent"] == 3).then_some(())
+    })
+    .await;
+    stdout(&gateway, "upstream remove news").await;
+
+    for (name, catches_up) in [("news", true), ("other", false)] {
+        let said = stdout(&gateway, &format!("{add} --name {name} --dry-run")).await;
+        assert_eq!(said.contains("since that one stopped"), catches_up, "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_on_a_stopped_gateway_applies_no_retention() {
+    let builder = builder();
+    let mut gateway = builder.clone().start().await;
+    publish(&gateway, "town", &["a", "b"].map(|text| events::note(&Keys::generate(), text))).await;
+    gateway.interrupt().await;
+
+    // The import waits for its pipe, until retention would have had its first round.
+    let limited = builder.table("[[retention]]\nmax_events = 1");
+    let pipe = gateway.config_file().with_file_name("pipe");
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let writer = fs::File::options().read(true).write(true).open(&pipe).unwrap();
+    let mut import = limited.spawn_command(&["import", "--dry-run", pipe.to_str().unwrap()]);
+    import.stderr_line(TIMEOUT, |line| line.contains("using the files")).await;
+    tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+    drop(writer);
+
+    assert!(import.exit(TIMEOUT).await.success());
+    assert_eq!(contents(&gateway, "export").await.len(), 2);
 }

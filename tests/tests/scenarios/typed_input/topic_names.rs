@@ -59,7 +59,6 @@ async fn odd_new_names_are_refused() {
             "~/Downloads/invite",
             "/home/alice/invite",
             r"C:\Users\alice\invite",
-            "letter",
             &gateway.topic_url("den"),
             &format!("http://{}/#/topics/den", gateway.relay),
             &invite[..60],
@@ -73,6 +72,7 @@ async fn odd_new_names_are_refused() {
             }
         }
 
+        table.exits("a file", &run(&gateway, "topic join letter").await, 2, &["- < letter"]);
         table.equal(command, joined(&gateway).await.join(" ").as_str(), "den town");
         table.equal(command, fs::read_to_string(gateway.config_file()).unwrap(), config);
     }

@@ -131,3 +131,13 @@ async fn the_estimate_for_the_size_limit_is_close_for_similar_events() {
     assert!(removed > 4_000 && predicted.abs_diff(removed) <= 500, "{predicted}, {removed}");
     bench.store.close().await;
 }
+
+#[tokio::test]
+async fn the_lowest_size_limit_is_just_above_an_empty_database() {
+    let bench = Bench::new(StorageConfig::default(), &[]).await;
+    let data_dir = &bench.store.data_dir;
+    let database = crate::open::reader(&data_dir.join("gateway.db")).unwrap();
+    let used = vacuum::file_size(&database).unwrap().used() + size::search_bytes(data_dir);
+    assert!((used..used * 5 / 4).contains(&crate::config::EMPTY_DATABASE_BYTES), "{used}");
+    bench.store.close().await;
+}

@@ -1,0 +1,161 @@
+//! Says how a setting was understood, and what the change would remove or publish.
+
+use serde_json::{Value, json};
+
+use crate::{
+    cli::retention,
+    clock::unix_now,
+    commands::{
+        format::{joined, size},
+        preview::{EventCount, Preview},
+    },
+    config::{self, Config, Loaded},
+    pipeline::{budget::Pool, config::SharedAuthors, settings::Form},
+    protocol::PublicKey,
+    secrets::config::StoreChoice,
+    store::{EventSummary, RetentionForecast},
+};
+
+/// The settings on which retention and the size limit depend.
+const RETENTION_KEYS: [&str; 4] =
+    ["storage.max_bytes", "storage.search", "relay.owners", "access.pubkeys"];
+
+pub(super) fn of_change(key: &str, before: &Config, after: &Loaded) -> Preview {
+    let value_in =
+        |config: &Config| key.split('.').fold(json!(config), |tree, name| tree[name].clone());
+    let (old, new, form) = (value_in(before), value_in(&after.config), config::form_of(key));
+
+    let mut preview = Preview::default();
+    if old != new {
+        preview.notes.extend(dropped_entries(&old, &new, form));
+        preview.notes.extend(new_audiences(before, &after.config));
+        preview.notes.extend(effect_of(key, before, &after.config));
+        preview.notes.extend(over_budget(key, new.as_u64(), after));
+    }
+    if RETENTION_KEYS.contains(&key) {
+        preview.events =
+            forecast(after).map(|forecast| removed(&forecast)).filter(|events| events.count > 0);
+    }
+
+    if key == "relay.owners"
+        && let Some(events) = &mut preview.events
+        && let Some(without_change) = forecast(&Loaded { config: before.clone(), ..after.clone() })
+    {
+        events.of_owners = events.count.saturating_sub(removed(&without_change).count);
+    }
+
+    preview.action = match (form, new.as_u64()) {
+        (Some(Form::Amount(unit, ..)), Some(number @ 1..)) => {
+            format!("sets {key} to {}", unit.text(number))
+        }
+        _ if preview.notes.is_empty() && preview.events.is_none() => String::new(),
+        _ => format!("changes {key}"),
+    };
+    if preview.events.is_some() {
+        preview.action += "; after the next start, limits remove these for good (an estimate)";
+    }
+    preview
+}
+
+/// A new list replaces the old one, which surprises those who meant to add to it.
+fn dropped_entries(old: &Value, new: &Value, form: Option<&Form>) -> Option<String> {
+    let kept = new.as_array()?;
+    let dropped = old.as_array()?.iter().filter(|entry| !kept.contains(entry));
+    let shown = |entry: &Value| match (form, entry.as_str().and_then(PublicKey::from_text)) {
+        (Some(Form::PublicKeys), Some(key)) => key.npub().into(),
+        _ => entry.clone(),
+    };
+
+    let dropped = Vec::from_iter(dropped.map(shown));
+    (!dropped.is_empty()).then(|| format!("no longer in the list: {}", joined(dropped)))
+}
+
+fn new_audiences(before: &Config, after: &Config) -> Vec<String> {
+    let (old, new) = (&before.topics, &after.topics);
+    let mut notes = Vec::new();
+    for topic in &new.join {
+        if !old.join.contains(topic) {
+            notes.push(format!("it lists {topic} as a public topic, which anyone can read"));
+        }
+        if new.default.contains(topic) && !old.default.contains(topic) {
+            notes.push(format!("what clients publish goes to the public topic {topic}"));
+        }
+    }
+    notes
+}
+
+fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
+    let text = match key {
+        "topics.from" if after.topics.from == SharedAuthors::All => {
+            "copies, old events and those of groups that clients send here go to the topics, too"
+        }
+        "outbox.enabled" if after.outbox.enabled => {
+            "what owners publish here also goes to their relays, and to those of the people they mention"
+        }
+        "relay.pubkey" if !after.relay.pubkey.is_empty() => {
+            "every client can read this value; a secret key in hex digits looks like a public one, so prefer npub1…"
+        }
+        "secrets.store" if after.secrets.store == StoreChoice::Memory => {
+            "each start has a new endpoint id, and none of the private topics' secrets"
+        }
+        "storage.max_refusals" if after.storage.max_refusals < before.storage.max_refusals => {
+            "the next start deletes the recorded refusals beyond that"
+        }
+        "files.others_bytes" if after.files.others_bytes < before.files.others_bytes => {
+            "the next start evicts the files of other members beyond that; 0 keeps none"
+        }
+        "budget.include_existing" if after.budget.include_existing => {
+            "the next start may evict what peers delivered to version 0.1.0"
+        }
+        _ => return None,
+    };
+    Some(text.to_owned())
+}
+
+fn over_budget(key: &str, max_bytes: Option<u64>, after: &Loaded) -> Option<String> {
+    let (pool, what) = match key {
+        "budget.strangers_bytes" => (Pool::Strangers, "events of strangers"),
+        "budget.known_bytes" => (Pool::Known, "events of known authors"),
+        "budget.messages_bytes" => (Pool::Messages, "private messages to owners"),
+        "budget.clients_bytes" => (Pool::Clients, "events from web pages and caches"),
+        _ => return None,
+    };
+    let max_bytes = max_bytes.filter(|max| *max > 0)?;
+
+    let mut accounts = forecast(after)?.accounts;
+    accounts.retain(|used| used.account.pool == pool);
+    let events: u64 = accounts.iter().map(|used| used.events).sum();
+    let bytes: u64 = accounts.iter().map(|used| used.bytes).sum();
+    let excess = bytes.checked_sub(max_bytes).filter(|excess| *excess > 0)?;
+
+    let evicted = (u128::from(events) * u128::from(excess)).div_ceil(bytes.into());
+    Some(format!(
+        "the next start evicts about {evicted} of {events} {what}, which now take {}",
+        size(bytes)
+    ))
+}
+
+fn forecast(loaded: &Loaded) -> Option<RetentionForecast> {
+    // Root would create files beside a closed database that the service cannot use.
+    let is_closed = !crate::cli::session::is_held(&loaded.data_dir);
+    if is_closed && config::system::is_foreign_to_root(&loaded.data_dir) {
+        eprintln!(
+            "to see what limits remove: sudo -u nostr-gateway nostr-gateway retention --dry-run"
+        );
+        return None;
+    }
+    retention::forecast(loaded, unix_now()).ok()
+}
+
+/// Limits never remove the events of owners.
+fn removed(forecast: &RetentionForecast) -> EventCount {
+    let by_kind = forecast.rules.iter().chain(&forecast.size).flat_map(|kinds| kinds.values());
+    let EventSummary { events, oldest, newest, .. } = EventSummary::sum(by_kind);
+    EventCount {
+        count: events,
+        private: forecast.private.min(events),
+        oldest,
+        newest,
+        ..EventCount::default()
+    }
+}

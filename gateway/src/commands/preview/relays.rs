@@ -1,0 +1,220 @@
+//! Previews of the commands that exchange events with other relays.
+
+use super::{
+    Counter, EventCount, Irreversible, Preview, Previewed, describe::usual_destination,
+    destination, selection,
+};
+use crate::{
+    clock::unix_now,
+    commands::{
+        CommandError,
+        owner::bring::OwnerBring,
+        problem::Resolve,
+        sync::RelaySync,
+        upstream::{UpstreamAdd, UpstreamResume},
+    },
+    pipeline::{
+        EventReader, Placement, Role, StreamRelay, UpstreamStore, WayOut, problems::ProblemCode,
+    },
+    protocol::{
+        Event, Filter, TopicName,
+        input::{self, date_text, duration_text},
+        normal_url,
+    },
+    upstream::{PublishSelection, StreamError, config::History},
+};
+
+/// The relay without its path and query, which may have a token.
+fn relay_name(text: &str) -> Result<String, CommandError> {
+    let url = input::relay_url(text).map_err(CommandError::invalid)?;
+    Ok(url::Url::parse(&url).map_err(CommandError::invalid)?.origin().ascii_serialization())
+}
+
+/// Where the events are that a command sends.
+fn source(counter: &Counter<'_>, topics: &[TopicName]) -> Result<String, CommandError> {
+    if topics.iter().any(|topic| counter.private.contains(topic)) {
+        return Err(CommandError::refused("private topics are never sent to relays"));
+    }
+    Ok(match topics {
+        [] => "any topic or none, unless private".to_owned(),
+        topics => destination(counter, topics),
+    })
+}
+
+/// The stored events that a relay may get. Plugins may withhold some of them.
+async fn sendable(
+    counter: &Counter<'_>,
+    filter: Filter,
+    topics: &[TopicName],
+    gets_local: bool,
+) -> Result<EventCount, CommandError> {
+    let (only_topic, now) = (topics.first().filter(|_| topics.len() == 1), unix_now());
+    let mut is_sent = |event: &Event, placement: &Placement| {
+        WayOut::Relay.bars(event, now).is_none()
+            && (topics.is_empty() || topics.iter().any(|topic| placement.topics.contains(topic)))
+    };
+    counter.matching(filter, only_topic, Role::Relay { gets_local }, &mut is_sent).await
+}
+
+impl Irreversible for RelaySync {
+    async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        let (relay, filter, topics) =
+            (relay_name(&self.url)?, self.selection()?, self.topic.as_slice());
+        topics.iter().try_for_each(|topic| counter.require_joined(topic))?;
+
+        let events = selection(&filter);
+        let place = match topics {
+            [] if !self.local => usual_destination(counter)?,
+            topics => destination(counter, topics),
+        };
+        let fetching = format!("fetches from {relay} {events}, and shares them in {place}");
+        if !self.up {
+            return Ok(Preview::of(fetching));
+        }
+
+        let (source, gets_local) = (source(counter, topics)?, filter.authors.is_some());
+        Ok(Preview::of(format!("sends to {relay} what it lacks of {events}, in {source}"))
+            .events(sendable(counter, filter, topics, gets_local).await?)
+            .note_if(
+                gets_local,
+                "that includes local events, because the filter names their authors",
+            )
+            .note_if(self.down, format!("it also {fetching}")))
+    }
+}
+
+impl Irreversible for OwnerBring {
+    async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        let Some(topic) = &self.topic else { return Ok(Preview::default()) };
+        counter.require_joined(topic)?;
+        Ok(Preview::of(format!(
+            "shares the profile, follows, relay lists and all posts of {} that the relays have, of any age, in {}",
+            self.key.npub(),
+            destination(counter, self.topic.as_slice())
+        )))
+    }
+}
+
+/// How much of the past a stream transfers.
+fn past(history: History) -> String {
+    match history {
+        History::All => "the whole past".to_owned(),
+        History::None => "nothing of the past".to_owned(),
+        History::Seconds(seconds) => {
+            format!(
+                "the last {}, since {}",
+                duration_text(seconds),
+                date_text(history.since(unix_now()))
+            )
+        }
+    }
+}
+
+/// Whether a removed stream has sent to the relay, and the new one may get its name.
+async fn continues_earlier_stream(
+    add: &UpstreamAdd,
+    counter: &Counter<'_>,
+) -> Result<bool, CommandError> {
+    let names = counter.store.upstream_tables().streams_sending_to(add.normal_url()?).await?;
+    let exists =
+        |name: &str| counter.running().is_ok_and(|running| running.streams.show(name).is_some());
+    Ok(names.iter().any(|name| !exists(name) && add.name.as_ref().is_none_or(|own| own == name)))
+}
+
+impl Irreversible for UpstreamAdd {
+    async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        let (relay, filter) = (relay_name(&self.url)?, self.whole_filter()?);
+        self.check_topics(counter).await?;
+        let events = selection(&filter);
+
+        let origin =
+            if self.follow.is_empty() { &relay } else { "the relays of the followed people" };
+        let fetching = format!(
+            "fetches from {origin} {events}: new ones, and {}; they are shared in {}",
+            past(self.history.unwrap_or(History::All)),
+            destination(counter, &self.topics)
+        );
+
+        let mut preview = Preview::of(&fetching);
+        if self.direction.is_up() {
+            let history = self.history.unwrap_or(History::None);
+            let source = source(counter, &self.topics)?;
+            preview.action = format!(
+                "sends to {relay} {events}, in {source}: those that arrive from now on, and {}",
+                past(history)
+            );
+            if history != History::None {
+                let since = filter.since.max(Some(history.since(unix_now())));
+                let stored = Filter { since, ..filter.clone() };
+                preview.events = Some(sendable(counter, stored, &self.topics, false).await?);
+            }
+            if continues_earlier_stream(self, counter).await? {
+                preview.action += "; under the name of a removed stream, also all that has arrived since that one stopped";
+                preview.events = None;
+            }
+            preview = preview.note_if(self.direction.is_down(), format!("it also {fetching}"));
+        }
+
+        Ok(preview
+            .note_if(
+                self.context,
+                "profiles, answers and what they answer go along, also older ones",
+            )
+            .note_if(
+                filter.search.is_some(),
+                "a relay that does not know this search delivers more",
+            )
+            .note_if(
+                self.history.is_none(),
+                "--history chooses how much of the past, like --history 30d",
+            ))
+    }
+}
+
+impl Irreversible for UpstreamResume {
+    async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        let stream = counter.running()?.streams.show(&self.name);
+        let (config, _) = stream.ok_or_else(|| StreamError::Unknown(self.name.clone()))?;
+        let tables = counter.store.upstream_tables();
+        if !config.direction.is_up()
+            || tables.paused().await?.iter().all(|(name, _)| *name != self.name)
+        {
+            return Ok(Preview::default());
+        }
+
+        let mut relays = Vec::new();
+        for url in config.urls.iter().filter_map(|url| normal_url(url)) {
+            let selection = PublishSelection::new(&config, url.into(), counter.private.clone());
+            let relay =
+                StreamRelay { stream: selection.stream.clone(), url: selection.url.clone() };
+            let first =
+                || config.history_up().first_cursor(*counter.store.head().borrow(), unix_now());
+            relays.push((selection, tables.publish_cursor(relay).await?.unwrap_or_else(first)));
+        }
+
+        let (events, source) = (selection(&config.filter), source(counter, &config.topics)?);
+        let action = format!(
+            "sends what the stream {} has not sent yet of {events}, in {source}",
+            self.name
+        );
+        Ok(Preview::of(action).events(counter.unsent(&relays).await?))
+    }
+}
+
+impl<const RETRY: bool> Irreversible for Resolve<RETRY> {
+    async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        let mut problems = self.select(counter).await?;
+        problems.retain(|problem| problem.code == ProblemCode::DeliveryFailed);
+        if problems.is_empty() {
+            return Ok(Preview::default());
+        }
+
+        let action = if RETRY {
+            "sends the events of these failed deliveries again"
+        } else {
+            "gives up these deliveries, so that `problem retry` no longer finds them"
+        };
+        let notes = problems.into_iter().map(|problem| problem.effect).collect();
+        Ok(Preview { notes, ..Preview::of(action) })
+    }
+}

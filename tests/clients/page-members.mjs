@@ -35,6 +35,8 @@ await checker(ada)("members and guests", async () => {
 
     await ada.getByLabel("Guest's public key").fill(npubEncode(getPublicKey(generateSecretKey())));
     await press(ada, "Add guest");
+    await dialog.getByText("read all of the private topic family").waitFor();
+    await press(dialog, "Go on");
     await dialog.getByRole("img", { name: /^QR code of ws:.*\/topic\/family$/ }).waitFor();
     await press(dialog, "Close");
     await cy.getByRole("group", { name: "Bob" }).waitFor();

@@ -248,8 +248,10 @@ await check("stream forms", async () => {
     await dialog.getByLabel("Relay", { exact: true }).fill(otherRelay);
     await dialog.getByLabel("Topic").selectOption("many");
     await dialog.getByLabel("Events").selectOption("all");
-    const added = page.waitForResponse((response) => response.request().postData()?.includes("upstream_add"));
     await press(dialog, "Add");
+    await sees(dialog, "the whole past; they are shared in the public topic many");
+    const added = page.waitForResponse((response) => response.request().postData()?.includes("upstream_add"));
+    await press(dialog, "Add the stream");
     assert.equal((await added).request().postDataJSON().context, true);
     await sees(dialog, "older events only as context");
     await sees(page, "1 of 1 connected");

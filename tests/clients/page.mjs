@@ -321,7 +321,7 @@ await check("activity", async () => {
     await press(page, "Back up now");
     const file = await page.locator(".copy code").textContent();
     const restored = new Gateway("restored");
-    await restored.run("restore", file);
+    await restored.run("restore", "--new-identity", file);
     assert.match(await restored.run("export"), /from a web client/);
 });
 

@@ -43,6 +43,7 @@ const FILES: &[(&str, &str)] = embedded![
     "phone.js",
     "pictures.js",
     "plugins.js",
+    "preview.js",
     "problems.js",
     "refused.js",
     "relay.js",

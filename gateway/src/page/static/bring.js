@@ -5,7 +5,6 @@ import { plural, sum } from "./format.js";
 import { publicKey } from "./keys.js";
 import { person } from "./people.js";
 import { Relay, signer } from "./relay.js";
-import { relayUrl } from "./streams.js";
 import { button, dialog, form, keyField, messageOf, muted, notice, p, row, stack, toast } from "./widgets.js";
 
 const MAX_RELAYS = 10;
@@ -36,10 +35,7 @@ export function offerToBring(key, refresh) {
 	});
 	const outcome = h("div", { class: "stack", "aria-live": "polite" });
 	const bring = form([h("label", {}, "Relays that you use, one per line", relays)], "Bring them", async (values) => {
-		const urls = values.relays
-			.split(/[\s,]+/)
-			.filter(Boolean)
-			.map(relayUrl);
+		const urls = values.relays.split(/[\s,]+/).filter(Boolean);
 		fill(outcome, muted("Copying. Closing this stops it, and keeps what has arrived."));
 		const { done } = await ownerCommand("bring", { key, relays: urls }, closed.signal).finally(() => fill(outcome));
 		fill(

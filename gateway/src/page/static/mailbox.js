@@ -2,6 +2,7 @@
 import { command } from "./api.js";
 import { region } from "./dom.js";
 import { plural } from "./format.js";
+import { preview } from "./preview.js";
 import { bdi, button, card, code, confirm, field, messageOf, muted, notice, p, row, toast } from "./widgets.js";
 
 const DISCLOSURE = [
@@ -30,10 +31,13 @@ export function mailboxCard(name, refresh) {
 				}),
 			],
 		);
-	const turnOff = () =>
+	const turnOff = async () =>
 		confirm(
 			"Turn the mailbox off?",
-			"Mail that waits at relays is deleted. Members get those notes by a direct connection.",
+			[
+				p("Mail that waits at relays is deleted. Members get those notes by a direct connection."),
+				await preview("topic_mailbox", { name, off: true }),
+			],
 			"Turn off",
 			async () => {
 				const left = (await run({ off: true })).not_emptied.map(({ relay }) => relay);

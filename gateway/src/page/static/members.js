@@ -5,6 +5,7 @@ import { bech32, publicKey } from "./keys.js";
 import { mailboxCard } from "./mailbox.js";
 import { person, renameButton, shortKey } from "./people.js";
 import { address, unencrypted } from "./phone.js";
+import { afterPreview, preview } from "./preview.js";
 import {
 	badge,
 	bdi,
@@ -60,11 +61,14 @@ export function showMembers({ argument: name, refresh }, top, side) {
 	const run = (verb, fields) => command(`topic_${verb}`, { name, ...fields }).finally(refresh);
 
 	/** @param {Reply.Members} state */
-	function goOn({ members, is_admin }) {
+	async function goOn({ members, is_admin }) {
 		const others = members.filter((member) => !member.is_self);
 		confirm(
 			"Go on with these members?",
-			"They will get what you write, even if one was removed without your knowledge.",
+			[
+				p("They will get what you write, even if one was removed without your knowledge."),
+				await preview("topic_confirm", { name }),
+			],
 			"Go on",
 			(values) => {
 				const remove = is_admin ? Object.keys(values) : [];
@@ -82,9 +86,15 @@ export function showMembers({ argument: name, refresh }, top, side) {
 			}),
 		);
 	}
-	const share = () =>
-		confirm("Stop waiting?", "Answers to unknown notes become public, even if those are private.", "Share them", () =>
-			run("confirm", { share_answers: true }),
+	const share = async () =>
+		confirm(
+			"Stop waiting?",
+			[
+				p("Answers to unknown notes become public, even if those are private."),
+				await preview("topic_confirm", { name, share_answers: true }),
+			],
+			"Share them",
+			() => run("confirm", { share_answers: true }),
 		);
 	const pause = region(
 		(/** @type {Reply.Members} */ state) =>
@@ -113,10 +123,13 @@ export function showMembers({ argument: name, refresh }, top, side) {
 	const list = region((/** @type {Reply.Members} */ { members, removals, is_admin, open_invites }) => [
 		members.map((member) => {
 			const about = label(member, members);
-			const remove = () =>
+			const remove = async () =>
 				confirm(
 					`Remove ${about}?`,
-					"They keep what they have, and get nothing new from members that have heard of this.",
+					[
+						p("They keep what they have, and get nothing new from members that have heard of this."),
+						await preview("topic_remove", { name, member: member.id }),
+					],
 					"Remove",
 					() => run("remove", { member: member.id }),
 					[endingInvites(open_invites)],
@@ -185,7 +198,10 @@ export function showMembers({ argument: name, refresh }, top, side) {
 			form(
 				[keyField("Guest's public key", true)],
 				"Add guest",
-				({ key }, element) => allow(publicKey(key)).then(() => element.reset()),
+				({ key }, element) =>
+					afterPreview("Add guest", "topic_allow", { name, origin: publicKey(key) }, () =>
+						allow(publicKey(key)).then(() => element.reset()),
+					),
 				"",
 			),
 		),

@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 import { rereadEvents } from "./events.js";
 import { publicKey } from "./keys.js";
 import { person, shortKey } from "./people.js";
+import { preview } from "./preview.js";
 import { signer } from "./relay.js";
 import { aside, checkbox, confirm, field, muted, p, select, stack, toast } from "./widgets.js";
 
@@ -44,13 +45,14 @@ export async function setMuted(key, isMuted) {
 	rereadEvents();
 }
 
-/** @type {(key: string, refresh?: Refresh) => void} */
-export function askToBan(key, refresh) {
+/** @type {(key: string, refresh?: Refresh) => Promise<void>} */
+export async function askToBan(key, refresh) {
 	const text = stack(
 		p(person(key)),
 		p(
 			"This gateway will refuse their events, and deletes those that it has stored. Other gateways keep theirs. A ban removes no member from a private topic.",
 		),
+		await preview("ban", { key }),
 	);
 	confirm(
 		`Ban ${shortKey(key)}?`,

@@ -7,6 +7,7 @@ import { feed } from "./feed.js";
 import { cut, moment, number, plural, short } from "./format.js";
 import { noteItem, whereabouts } from "./notes.js";
 import { person, shortKey } from "./people.js";
+import { preview } from "./preview.js";
 import { Relay, allowAuthentication } from "./relay.js";
 import {
 	badge,
@@ -168,10 +169,13 @@ function inboxOf(owner, refresh) {
 			"Sign and turn on",
 			() => change("inbox_on", "The inbox is on."),
 		);
-	const turnOff = () =>
+	const turnOff = async () =>
 		confirm(
 			"Turn the inbox off?",
-			"Other gateways can no longer deliver direct messages to this one.",
+			[
+				p("Other gateways can no longer deliver direct messages to this one."),
+				await preview("owner", { request: { action: "inbox_off", key } }),
+			],
 			"Sign and turn off",
 			() => change("inbox_off", "The inbox is off."),
 		);
@@ -257,11 +261,11 @@ function ownNotes(context, authors) {
 /** @type {ViewFactory} */
 export function owners(context) {
 	const { refresh } = context;
-	/** @type {(owner: Owner) => void} */
-	const remove = ({ npub, pubkey }) =>
+	/** @type {(owner: Owner) => Promise<void>} */
+	const remove = async ({ npub, pubkey }) =>
 		confirm(
 			`Remove ${short(npub)}?`,
-			"Their inbox closes, and retention applies to their events again.",
+			await preview("owner", { request: { action: "remove", key: pubkey } }),
 			"Remove",
 			() => ownerCommand("remove", { key: pubkey }).then(refresh),
 		);

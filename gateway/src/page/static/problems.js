@@ -2,6 +2,7 @@
 import { command } from "./api.js";
 import { h } from "./dom.js";
 import { plural } from "./format.js";
+import { afterPreview } from "./preview.js";
 import { badge, bdi, button, card, code, link, muted, p, row, time, withCode } from "./widgets.js";
 
 /** @type {[RegExp, string][]} The view that has the details, by code. */
@@ -30,10 +31,11 @@ export function healthOf(problems) {
 function item(problem, role, refresh) {
 	const { severity, since, effect, remedy, subject } = problem;
 	const view = viewOf(problem);
+	const fields = { code: problem.code, subject };
 	const canResolve = problem.is_dismissible && role === "operator";
 	/** @type {(text: string, name: "problem_retry" | "problem_dismiss") => HTMLElement} */
 	const control = (text, name) =>
-		button(text, () => command(name, { code: problem.code, subject }).then(refresh), { about: subject });
+		button(text, () => afterPreview(text, name, fields, () => command(name, fields).then(refresh)), { about: subject });
 	return h(
 		"li",
 		{ class: severity },

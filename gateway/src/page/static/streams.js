@@ -2,6 +2,7 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { number, sum } from "./format.js";
+import { afterPreview, preview } from "./preview.js";
 import {
 	badge,
 	button,
@@ -37,9 +38,6 @@ function stateOf(stream, problems) {
 	return [badge(text, connected && own.length === 0 ? "good" : "warn"), own.map(({ effect }) => muted(effect))];
 }
 
-/** @type {(address: string) => string} */
-export const relayUrl = (address) => (address.includes("://") ? address : `wss://${address}`);
-
 /** @type {(topics: Topic[], refresh: Refresh) => void} */
 function askToAdd(topics, refresh) {
 	/** @param {object} request */
@@ -53,29 +51,36 @@ function askToAdd(topics, refresh) {
 		else toast(`Added ${name}.`);
 		await refresh();
 	}
+
+	/** @param {object} request */
+	async function addOrAsk(request) {
+		await add(request).catch((error) => {
+			if (!error.message.startsWith("cannot connect")) throw error;
+			confirm(
+				"The relay does not answer",
+				`${messageOf(error).replace(/; check the URL.*/, "")}.`,
+				"Add it anyway",
+				() => add({ ...request, force: true }),
+			);
+		});
+	}
+
 	confirm(
 		"Add a stream",
 		"A stream copies events between another relay and this gateway. That relay learns your IP address. Without a topic, received events enter none, and all public events are sent.",
 		"Add",
 		async ({ url, direction, topic, history, kinds, context }) => {
-			if (!/^[\d\s,]*$/.test(kinds)) throw new Error("Kinds are numbers, like 0, 1, 7.");
+			if (!/^(\d[\d\s,]*)?$/.test(kinds)) throw new Error("Kinds are numbers, like 0, 1, 7.");
 			const request = {
-				url: relayUrl(url),
+				url,
 				direction,
 				topics: topic ? [topic] : [],
 				history,
 				context: !!context,
 				kinds: kinds.match(/\d+/g)?.map(Number),
 			};
-			await add(request).catch((error) => {
-				if (!error.message.startsWith("cannot connect")) throw error;
-				confirm(
-					"The relay does not answer",
-					`${messageOf(error).replace(/; check the URL.*/, "")}.`,
-					"Add it anyway",
-					() => add({ ...request, force: true }),
-				);
-			});
+			if (direction === "down" && history === "none") return addOrAsk(request);
+			confirm("Add this stream?", await preview("upstream_add", request), "Add the stream", () => addOrAsk(request));
 		},
 		[
 			field("Relay", "url", { required: true, placeholder: "wss://relay.example.org" }),
@@ -103,6 +108,9 @@ export function streamsCard({ overview, refresh }) {
 	/** @type {(stream: Stream) => Child} */
 	function controls({ name, state }) {
 		const verb = state === "paused" ? "Resume" : "Pause";
+		const pause = () => command("upstream_pause", { name }).then(refresh);
+		const resume = () =>
+			afterPreview(verb, "upstream_resume", { name }, () => command("upstream_resume", { name }).then(refresh));
 		const remove = () =>
 			confirm(
 				`Remove ${name}?`,
@@ -111,7 +119,7 @@ export function streamsCard({ overview, refresh }) {
 				() => command("upstream_remove", { name }).then(refresh),
 			);
 		return row(
-			button(verb, () => command(state === "paused" ? "upstream_resume" : "upstream_pause", { name }).then(refresh), {
+			button(verb, state === "paused" ? resume : pause, {
 				about: name,
 			}),
 			button("Remove", remove, { about: name }),

@@ -9,7 +9,6 @@ import { isHex, publicKey } from "./keys.js";
 import { MUTE_LIST, mutesOf } from "./mutes.js";
 import { person } from "./people.js";
 import { signer } from "./relay.js";
-import { relayUrl } from "./streams.js";
 import {
 	badge,
 	button,
@@ -66,7 +65,7 @@ function turnOnForm({ index_relays: indexRelays, outbox: hasOutbox, default_topi
 		({ key, relay, outbox, leave }) =>
 			command("timeline_on", {
 				key: publicKey(key),
-				relays: relay ? [relayUrl(relay)] : [],
+				relays: relay ? [relay] : [],
 				outbox: !!outbox,
 				leave_default_topics: !!leave,
 			}).then(done),

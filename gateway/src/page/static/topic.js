@@ -7,6 +7,7 @@ import { moderatorsCard } from "./moderators.js";
 import { checkDeliveries } from "./own.js";
 import { peerLabel, peerNames, person, renameButton } from "./people.js";
 import { network, qrCode } from "./pictures.js";
+import { preview } from "./preview.js";
 import { allowedSites } from "./sites.js";
 import { privateBadge, topicState } from "./topics.js";
 import {
@@ -90,10 +91,14 @@ export function topic(context) {
 			),
 		);
 	}
-	const inviteOne = () =>
-		confirm("Invite a member", "All members will see this name.", "Create invite", (values) => invite(values.name), [
-			field("Their name", "name", { required: true, maxlength: 40, pattern: ".*\\S.*" }),
-		]);
+	const inviteOne = async () =>
+		confirm(
+			"Invite a member",
+			[await preview("topic_invite", { name }), p("All members will see this name.")],
+			"Create invite",
+			(values) => invite(values.name),
+			[field("Their name", "name", { required: true, maxlength: 40, pattern: ".*\\S.*" })],
+		);
 	async function showLink() {
 		const reply = await command("topic_link", { name });
 		await share(
@@ -105,8 +110,8 @@ export function topic(context) {
 		);
 	}
 
-	/** @type {(isAdmin: boolean) => void} */
-	const leave = (isAdmin) =>
+	/** @type {(isAdmin: boolean) => Promise<void>} */
+	const leave = async (isAdmin) =>
 		confirm(
 			`Leave ${name}?`,
 			isAdmin
@@ -114,9 +119,10 @@ export function topic(context) {
 						"This deletes the topic's admin key. Unless another gateway has it, nobody can invite or remove members again. To keep a copy, first run ",
 						code("nostr-gateway topic export-admin"),
 						".",
+						await preview("topic_leave", { name, forget_admin_key: true }),
 					]
 				: joined.private
-					? "You need an invite to come back."
+					? await preview("topic_leave", { name })
 					: "You can join it again at any time.",
 			isAdmin ? "Leave and delete the key" : "Leave",
 			async () => {

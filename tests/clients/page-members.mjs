@@ -62,7 +62,7 @@ await checker(ada)("mailbox", async () => {
     await press(ada, "Turn on: the mailbox");
     await sees(dialog, /They learn IP addresses.*who exchanges mail with whom/);
     await sees(dialog, /steals the identity/);
-    await dialog.getByLabel("Relays").fill("relay.example");
+    await dialog.getByLabel("Relays").fill("relay");
     await press(dialog, "Try them and turn on");
     await sees(dialog, /is not the URL of a relay/);
     await dialog.getByLabel("Relays").fill(relay.url);

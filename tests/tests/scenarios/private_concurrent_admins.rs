@@ -28,7 +28,7 @@ use nostr_sdk::Keys;
 
 use crate::{
     private_topics::{becomes, epoch, joined, notes, publish, reaches_epoch, show},
-    protocol_node::{Member, Node, address, framed, keying_material, step},
+    protocol_node::{Member, Node, address, framed, keying_material, read_frame, step},
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -75,9 +75,17 @@ impl Called {
         receive: &mut RecvStream,
     ) -> Option<()> {
         let peer = MemberId(*connection.remote_id().as_bytes());
-        let Message::Hello { admission, .. } = hear(receive).await? else { return None };
+        let Message::Hello { tag, admission } = hear(receive).await? else { return None };
         let material = keying_material(connection).into();
         let binding = Binding { material, initiator: peer, responder: self.id()? };
+
+        // Introductions and recoveries begin with a hello too. Only the tag tells them from a handshake.
+        let handshake_tag =
+            self.with(|epochs| binding.tag(epochs.topic(), epochs.topic_key(), Role::Initiator))?;
+        if tag != handshake_tag {
+            return None;
+        }
+
         let welcome = self.with(|epochs| {
             let tag = binding.tag(epochs.topic(), epochs.topic_key(), Role::Responder);
             let position = epochs.position();
@@ -131,11 +139,8 @@ async fn say(send: &mut SendStream, message: &Message) -> Option<()> {
 }
 
 async fn hear(receive: &mut RecvStream) -> Option<Message> {
-    let mut length = [0; 4];
-    receive.read_exact(&mut length).await.ok()?;
-    let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
-    receive.read_exact(&mut bytes).await.ok()?;
-    Message::decode(&bytes).ok()
+    let frame = read_frame(receive).await.ok()?;
+    Message::decode(&frame[4..]).ok()
 }
 
 /// The position that a gateway reports; `None` if it does not recognize the member.

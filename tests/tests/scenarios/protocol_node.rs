@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use iroh::{
     Endpoint, EndpointAddr, RelayMode,
     address_lookup::memory::MemoryLookup,
-    endpoint::{Connection, RecvStream, SendStream, presets},
+    endpoint::{Connection, ReadExactError, RecvStream, SendStream, presets},
     protocol::{Router, RouterBuilder},
 };
 use iroh_gossip::{TopicId, api::Event as GossipEvent, net::Gossip};
@@ -17,7 +17,7 @@ use nostr_gateway::protocol::{
         MemberId,
         epochs::{Epochs, Input, Output, StepContext},
         invite::Invite,
-        message::{Handover, Message, Position},
+        message::{Handover, MAX_MESSAGE_BYTES, Message, Position},
         proof::{Binding, EXPORTER_LABEL, Role},
     },
 };
@@ -152,6 +152,20 @@ pub fn framed(message: &Message) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes()[..], &bytes].concat()
 }
 
+/// Reads a message, and returns it with its length prefix.
+pub async fn read_frame(receive: &mut RecvStream) -> Result<Vec<u8>, ReadExactError> {
+    let mut prefix = [0; 4];
+    receive.read_exact(&mut prefix).await?;
+
+    // Other data would pass for a length of gigabytes, and zeroing those stalls all tasks of the test.
+    let length = u32::from_be_bytes(prefix) as usize;
+    assert!(length <= MAX_MESSAGE_BYTES, "not the length of a message: {}", prefix.escape_ascii());
+
+    let mut body = vec![0; length];
+    receive.read_exact(&mut body).await?;
+    Ok([&prefix[..], &body].concat())
+}
+
 /// A member of a private topic that records all messages it sent and received.
 pub struct Member {
     pub node: Node,
@@ -178,12 +192,10 @@ impl Member {
     }
 
     pub async fn hear(&mut self, receive: &mut RecvStream) -> Message {
-        let mut length = [0; 4];
-        receive.read_exact(&mut length).await.unwrap();
-        let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
-        receive.read_exact(&mut bytes).await.unwrap();
-        self.recorded.push([&length[..], &bytes].concat());
-        Message::decode(&bytes).unwrap()
+        let frame = read_frame(receive).await.unwrap();
+        let message = Message::decode(&frame[4..]).unwrap();
+        self.recorded.push(frame);
+        message
     }
 
     /// Opens a stream with the members' handshake, which also admits a new member.

@@ -198,7 +198,7 @@ async fn between_two_rotations(exclusion_counts: bool) {
     *called.0.lock().unwrap() = Some((node.id(), epochs));
     let x = joined("X", None, &called.invites(&node, &[]).await).await;
     let text = called.invites(&node, &[&x]).await;
-    let y = joined("Y", None, &text).await;
+    let mut y = joined("Y", None, &text).await;
     y.wait_for_neighbors("den", 1, SOON).await;
     let (_, epochs) = called.0.lock().unwrap().take().unwrap();
     let mut one = Member { node, epochs, recorded: Vec::new() };
@@ -221,18 +221,21 @@ async fn between_two_rotations(exclusion_counts: bool) {
     publish(&x, &all).await;
     becomes(&y, &all).await;
 
-    // Both admins rotate, and each notifies one gateway while the other gateway is paused.
+    // Both admins rotate.
     let middle = |hash: RosterHash| (0x40..0xc0).contains(&hash.0[0]);
     let first = rotates(&mut one, &[out.node.id()], middle);
     let second = rotates(&mut two, &[], |hash| (first < hash) == exclusion_counts);
     assert_ne!(first, second);
-    y.signal("STOP");
+
+    // Each notifies one gateway while the other is away. Y has to exit: if it were only suspended during a
+    // handshake, the rotation of X could wait in its socket.
+    y.interrupt().await;
     one.meets(&x).await;
     assert_eq!(epoch(&x).await, 3);
     let at_x = notes(2, "at X alone");
     publish(&x, &at_x).await;
     x.signal("STOP");
-    y.signal("CONT");
+    let y = y.restart().await;
     two.meets(&y).await;
     assert_eq!(epoch(&y).await, 3);
     assert_eq!(position(&two, &y).await.unwrap().hash, second);

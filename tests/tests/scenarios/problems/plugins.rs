@@ -100,7 +100,11 @@ pub async fn a_list_is_corrected() -> [Ended; 1] {
     );
     let gateway = builder.start().await;
     let mut warning = listed(&gateway, ProblemCode::PluginWarning, "blocklist", "1 line").await;
+
+    // The plugin warns while it reads the list, which is before the gateway switches to it.
+    gateway.log_line(MINUTE, |line| line.contains("uses a new copy")).await;
     connect(&gateway).await.publish_rejected(&note("https://casino.example/a"), "blocked").await;
+
     warning.run_command(&gateway).await;
     let corrected = server.set("/corrected", "200 OK", "||casino.example^\n");
     run(&gateway, &format!("plugin config blocklist lists={corrected}")).await;

@@ -175,7 +175,8 @@ fn prepare(
     // Each restore has its own folder, because the gateway may use the files of an earlier one.
     let has_configuration =
         files.extract_if(.., |name| name.starts_with(CONFIGURATION)).count() > 0;
-    let configuration = has_configuration.then(|| replace::unused_name(path, "restored-config-"));
+    let configuration =
+        has_configuration.then(|| replace::unused_name(path, configuration::FOLDER_PREFIX));
     if let Some(name) = &configuration {
         let failed = |error| RestoreError::Io { path: path.to_owned(), error };
         crate::files::rename(unpacked.0.join(CONFIGURATION), unpacked.0.join(name))

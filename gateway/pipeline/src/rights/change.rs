@@ -2,14 +2,14 @@
 
 use nostr_gateway_protocol::PublicKey;
 
-use super::{Ban, Edit, PreviousRights, Right, Snapshot, restore};
+use super::{Ban, Edit, PreviousRights, RestoredConfigs, Right, Snapshot, restore};
 use crate::{StoreError, moderation::MAX_ENTRIES};
 
 /// Each owner costs retention some work in every round.
 const MAX_OWNERS: usize = 100;
 
 /// A request to change rights. The texts are the operator's reasons.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub enum RightsChange {
     /// Also confirms the right after a restore.
     Grant(Right, String),
@@ -21,7 +21,7 @@ pub enum RightsChange {
     /// The gateway runs, and knows all of its private topics.
     Start,
     /// The saved rights are those of a backup. `None` if the previous data is no later state of it.
-    Restore(Option<PreviousRights>),
+    Restore(Option<PreviousRights>, RestoredConfigs),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -55,11 +55,9 @@ impl RightsChange {
             Self::Unban(ban) => {
                 Ok(Vec::from_iter(rights.is_banned(ban).then_some(Edit::Unban(ban))))
             }
-            Self::Confirm => {
-                Ok(rights.saved.unconfirmed.iter().cloned().map(Edit::Confirm).collect())
-            }
+            Self::Confirm => Ok(confirm(rights)),
             Self::Start => Ok(start(rights)),
-            Self::Restore(previous) => Ok(restore::merge(rights, previous)),
+            Self::Restore(previous, configs) => Ok(restore::merge(rights, previous, &configs)),
         };
         edits.map_err(RightsError::Refused)
     }
@@ -144,6 +142,12 @@ fn check_space(entries: usize) -> Result<(), String> {
         return Err(format!("the list is full: at most {MAX_ENTRIES} entries"));
     }
     Ok(())
+}
+
+/// The user has checked only the rights that exist now. Those of a configuration that is not in use go on waiting.
+fn confirm(rights: &Snapshot) -> Vec<Edit> {
+    let existing = rights.all().map(|(right, _)| right.confirmed_as());
+    existing.filter(|right| rights.saved.unconfirmed.contains(right)).map(Edit::Confirm).collect()
 }
 
 fn start(rights: &Snapshot) -> Vec<Edit> {

@@ -38,7 +38,7 @@ pub use connection::{CloseCause, SharedViewer};
 pub(crate) use decide::Permissions;
 pub use decide::{Action, Client, Listener, Resource, decide, file_rights};
 pub use describe::OPENED_FOR_OWNER;
-pub use restore::PreviousRights;
+pub use restore::{PreviousRights, RestoredConfigs};
 pub use right::{Ban, Holder, Right, RightState, Source};
 pub use saved::{Edit, RightsStore, SavedRights};
 pub use snapshot::Snapshot;

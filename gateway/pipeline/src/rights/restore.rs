@@ -1,6 +1,6 @@
 //! Decides which rights apply after a restore. One that may have ended after the backup waits for a confirmation.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use nostr_gateway_protocol::TopicName;
 
@@ -14,9 +14,22 @@ pub struct PreviousRights {
     pub same_topics: BTreeSet<TopicName>,
 }
 
+/// The configurations that have come with backups. The user can put one into place at any later time.
+#[derive(Clone, Default)]
+pub struct RestoredConfigs {
+    /// The rights and access rules of each.
+    pub copies: Vec<Arc<Snapshot>>,
+    /// The restore has written the configuration that is in effect.
+    pub is_one_placed: bool,
+}
+
 /// `backup` has the rights of the backup, and those of the configuration.
-pub(super) fn merge(backup: &Snapshot, previous: Option<PreviousRights>) -> Vec<Edit> {
-    let (SavedRights { granted, mut unconfirmed, .. }, doubtful) = match previous {
+pub(super) fn merge(
+    backup: &Snapshot,
+    previous: Option<PreviousRights>,
+    configs: &RestoredConfigs,
+) -> Vec<Edit> {
+    let (SavedRights { granted, mut unconfirmed, .. }, mut doubtful) = match previous {
         Some(previous) => over_own_data(backup, previous),
         // Any right may have been removed, also in a configuration that was saved with the backup.
         None => {
@@ -25,8 +38,19 @@ pub(super) fn merge(backup: &Snapshot, previous: Option<PreviousRights>) -> Vec<
         }
     };
 
-    let doubtful = doubtful.iter().filter(|right| opens_anything(backup, right));
-    unconfirmed.extend(doubtful.map(Right::confirmed_as));
+    // What only a backup's configuration gives may have been removed since.
+    let mut current = BTreeSet::from_iter(granted.keys().map(Right::confirmed_as));
+    if !configs.is_one_placed {
+        current.extend(backup.configured.iter().map(Right::confirmed_as));
+    }
+    let in_copies = configs.copies.iter().flat_map(|copy| copy.configured.iter());
+    doubtful.extend(in_copies.filter(|right| !current.contains(&right.confirmed_as())).cloned());
+
+    doubtful.retain(|right| {
+        opens_anything(backup, right)
+            || configs.copies.iter().any(|copy| opens_anything(copy, right))
+    });
+    unconfirmed.extend(doubtful.iter().map(Right::confirmed_as));
 
     // A key can have become an owner after its ban was lifted, and owners are never banned.
     let owners = granted.keys().filter(|right| matches!(right, Right::Owner(_)));

@@ -175,7 +175,7 @@ async fn a_restore_on_a_new_machine_suspends_rights_of_every_role() {
     }
     let states = || Vec::from_iter(writer.rights().snapshot().all().map(|(_, state)| state));
 
-    writer.change(RightsChange::Restore(None)).await.unwrap();
+    writer.change(RightsChange::Restore(None, RestoredConfigs::default())).await.unwrap();
     assert_eq!(states(), [RightState::Unconfirmed; 7]);
     assert_eq!(problems(&writer).await, [ProblemCode::AccessUnconfirmed]);
 
@@ -193,6 +193,6 @@ async fn a_restore_does_not_ban_a_later_owner() {
         ..SavedRights::default()
     };
     let previous = PreviousRights { saved, same_topics: [].into() };
-    writer.change(RightsChange::Restore(Some(previous))).await.unwrap();
+    writer.change(RightsChange::Restore(Some(previous), RestoredConfigs::default())).await.unwrap();
     assert!(writer.rights().snapshot().is_active(&Right::Owner(OWNER)));
 }

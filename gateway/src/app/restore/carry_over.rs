@@ -68,6 +68,7 @@ pub async fn carry_over(
     core.stop_store().await;
     let unconfirmed = unconfirmed.context("cannot finish the restore")?;
     fs::remove_file(&marker).and_then(|()| files::flush_name(&marker))?;
+    super::configuration::forget_placing(data_dir.path());
     Ok(unconfirmed)
 }
 

@@ -6,13 +6,18 @@ use std::{fs, io, path::Path};
 use anyhow::{Context, anyhow, ensure};
 
 use crate::{
+    app::gateway_core::private_topics,
     config::{self, Config, ConfigFile, Flags, Loaded, Sources, portable, toml_file::TomlFile},
     files,
+    pipeline::rights::RestoredConfigs,
     secrets::{self, SecretsError, config::StoreChoice},
 };
 
 /// A file in a restored data directory, until [`finish`] is done. It names the folder with the configuration.
 pub(super) const MARKER: &str = "restored-config-pending";
+/// An empty file from the time that a configuration is written until its rights wait for a confirmation.
+const PLACED_MARKER: &str = "restored-config-placed";
+pub(super) const FOLDER_PREFIX: &str = "restored-config-";
 
 #[derive(PartialEq, Eq)]
 pub enum Placed {
@@ -30,11 +35,17 @@ pub async fn finish(sources: &Sources, data_dir: &Path) -> anyhow::Result<Option
     let Ok(folder) = fs::read_to_string(&marker) else { return Ok(None) };
     let copy = data_dir.join(folder).join(portable::FILE);
 
-    let placed = place(&copy, sources, data_dir).await;
-    if let Err(why) = &placed {
-        tracing::warn!("the backup's configuration, {}, is not in use: {why:#}", copy.display());
+    match place(&copy, sources, data_dir).await {
+        Ok(Placed::Written) => Ok(Some(config::load(sources)?)),
+        Ok(Placed::Same) => Ok(None),
+        Err(why) => {
+            tracing::warn!(
+                "the backup's configuration, {}, is not in use: {why:#}",
+                copy.display()
+            );
+            Ok(None)
+        }
     }
-    Ok(matches!(placed, Ok(Placed::Written)).then(|| config::load(sources)).transpose()?)
 }
 
 /// Copies the file to where the gateway looks for it, if that changes neither a file nor another gateway. It can
@@ -68,6 +79,7 @@ async fn try_to_place(copy: &Path, sources: &Sources, data_dir: &Path) -> anyhow
     ensure!(!is_shared, "another gateway would use {shown} too; start this one with --config");
 
     drop_missing_keyring(copy, sources, data_dir).await?;
+    files::write(&data_dir.join(PLACED_MARKER), &[])?;
     create(&target, copy).map_err(|error| anyhow!("cannot write {shown}: {error}"))?;
     Ok(Placed::Written)
 }
@@ -106,6 +118,27 @@ fn create(target: &Path, source: &Path) -> io::Result<()> {
     files::give_to_owner_of(source, draft.path())?;
     draft.persist_noclobber(&target)?;
     files::flush_name(&target)
+}
+
+/// Reads the rights in all configurations that restores have left in the data directory.
+pub(super) fn restored(data_dir: &Path) -> io::Result<RestoredConfigs> {
+    let sources = Sources { data_dir: Some(data_dir.to_owned()), ..Sources::default() };
+    let mut copies = Vec::new();
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        let copy = entry.path().join(portable::FILE);
+        if entry.file_name().to_string_lossy().starts_with(FOLDER_PREFIX) && copy.is_file() {
+            let config = load_copy(&copy, &sources);
+            copies.extend(config.map(|config| private_topics(&config).rights().snapshot()));
+        }
+    }
+    Ok(RestoredConfigs { copies, is_one_placed: data_dir.join(PLACED_MARKER).exists() })
+}
+
+/// From now on, the written configuration counts as the user's own.
+pub(super) fn forget_placing(data_dir: &Path) {
+    // If it stays, the next restore only asks for more confirmations.
+    let _ = fs::remove_file(data_dir.join(PLACED_MARKER));
 }
 
 pub fn load(sources: &Sources) -> Option<Config> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Merge;
 use crate::{
+    app::restore::configuration,
     pipeline::{
         moderation::{Change, RuleList},
         rights::{PreviousRights, RightsChange},
@@ -21,7 +22,8 @@ impl Merge<'_> {
     ) -> anyhow::Result<()> {
         let saved = if is_later_state { self.read("access", Aside::rights) } else { None };
         let previous = saved.map(|saved| PreviousRights { saved, same_topics: same.clone() });
-        self.core.rights.change(RightsChange::Restore(previous)).await?;
+        let configs = configuration::restored(self.data_dir)?;
+        self.core.rights.change(RightsChange::Restore(previous, configs)).await?;
         Ok(())
     }
 

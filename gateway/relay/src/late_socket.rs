@@ -34,18 +34,32 @@ impl LateSocket {
 }
 
 /// Reports the addresses that were missing at the start, until they are bound. It does not keep their sockets open.
+#[derive(Clone, Default)]
 pub struct MissingAddresses(Vec<Weak<LateSocket>>);
 
 impl MissingAddresses {
     pub fn among<'a>(all: impl Iterator<Item = &'a RelaySockets>) -> Self {
         Self(all.flat_map(|sockets| &sockets.late).map(Arc::downgrade).collect())
     }
+
+    #[must_use]
+    pub fn and(mut self, others: Self) -> Self {
+        self.0.extend(others.0);
+        self
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.sockets().next().is_none()
+    }
+
+    fn sockets(&self) -> impl Iterator<Item = Arc<LateSocket>> {
+        self.0.iter().filter_map(Weak::upgrade).filter(|socket| socket.listener.get().is_none())
+    }
 }
 
 impl ProblemSource for MissingAddresses {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
-        let sockets = self.0.iter().filter_map(Weak::upgrade);
-        let problems = sockets.filter(|socket| socket.listener.get().is_none()).map(|socket| {
+        let problems = self.sockets().map(|socket| {
             let LateSocket { setting, address, .. } = *socket;
             let effect = format!(
                 "nothing is served at {address}, because this machine does not have that address yet"

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::RelaySockets;
+use super::{MissingAddresses, RelaySockets};
 
 /// The switch of the port.
 pub struct PhonePort {
@@ -17,6 +17,7 @@ pub struct PhonePort {
 
 struct Open {
     address: SocketAddr,
+    missing: MissingAddresses,
     off: CancellationToken,
     closed: CancellationToken,
 }
@@ -42,7 +43,12 @@ impl PhonePort {
         self.open.as_ref().map(|open| open.address)
     }
 
-    /// Opens the port, unless it is open.
+    /// Has its address while the port is open, and waits for that.
+    pub fn missing_address(&self) -> MissingAddresses {
+        self.open.as_ref().map(|open| open.missing.clone()).unwrap_or_default()
+    }
+
+    /// Opens the port, unless it is open. An address that this machine lacks is bound when it appears.
     ///
     /// # Errors
     /// When the address cannot be bound.
@@ -50,12 +56,15 @@ impl PhonePort {
         if self.open.is_some() {
             return Ok(());
         }
-        let (sockets, address) = RelaySockets::temporary("relay.phone_listen", self.wanted)?;
+        let sockets = RelaySockets::temporary("relay.phone_listen", self.wanted)?;
+        let address = sockets.addresses[0];
+        let missing = MissingAddresses::among(std::iter::once(&sockets));
+
         let (off, closed) = (CancellationToken::new(), CancellationToken::new());
         let socket =
             PhoneSocket { sockets, off: off.clone(), _closed: closed.clone().drop_guard() };
         anyhow::ensure!(self.listener.try_send(socket).is_ok(), "the gateway is shutting down");
-        self.open = Some(Open { address, off, closed });
+        self.open = Some(Open { address, missing, off, closed });
         Ok(())
     }
 

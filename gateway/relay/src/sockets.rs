@@ -90,6 +90,7 @@ fn ipv6_loopback(beside: &SocketAddr) -> SocketAddr {
 }
 
 /// The sockets of one setting, such as `relay.listen`.
+#[derive(Default)]
 pub struct RelaySockets {
     sockets: Vec<TcpListener>,
     /// Those whose address was missing at the start.
@@ -115,42 +116,51 @@ impl RelaySockets {
         mut before: Option<u16>,
         handover: &mut Handover,
     ) -> anyhow::Result<Self> {
-        let (mut sockets, mut late, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
+        let mut all = Self::default();
         for &address in wanted.iter() {
             let (only_v6, before) = (is_only_v6(&address, wanted), before.take());
-            match handover.listener(address, || bind_again(setting, address, only_v6, before)) {
-                Ok(socket) => {
-                    addresses.push(socket.local_addr()?);
-                    sockets.push(socket);
-                }
-                Err(error)
-                    if error.kind() == io::ErrorKind::AddrNotAvailable && address.port() != 0 =>
-                {
-                    tracing::warn!("{}; waiting for it", listen_error(setting, address, error));
-                    addresses.push(address);
-                    late.push(Arc::new(LateSocket {
-                        setting,
-                        address,
-                        only_v6,
-                        listener: OnceLock::new(),
-                    }));
-                }
-                Err(error) => return Err(listen_error(setting, address, error).into()),
-            }
+            let bound =
+                handover.listener(address, || bind_again(setting, address, only_v6, before));
+            all.add(setting, address, only_v6, bound)?;
         }
 
-        let mut loopback = None;
-        if let Some(address) = addresses.first().filter(|_| has_ipv6_loopback(wanted)) {
+        if let Some(address) = all.addresses.first().filter(|_| has_ipv6_loopback(wanted)) {
             let address = ipv6_loopback(address);
             match handover.listener(address, || listen(address, true)) {
-                Ok(socket) => loopback = Some(socket),
+                Ok(socket) => all.loopback = Some(socket),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                     tracing::warn!(%address, "another program uses this port; avoid ws://localhost");
                 }
                 Err(error) => tracing::debug!(%error, "no IPv6 on loopback"),
             }
         }
-        Ok(Self { sockets, late, loopback, addresses })
+        Ok(all)
+    }
+
+    /// Adds a bound socket, or one that waits because this machine lacks its address.
+    fn add(
+        &mut self,
+        setting: &'static str,
+        address: SocketAddr,
+        only_v6: bool,
+        bound: io::Result<TcpListener>,
+    ) -> anyhow::Result<()> {
+        match bound {
+            Ok(socket) => {
+                self.addresses.push(socket.local_addr()?);
+                self.sockets.push(socket);
+            }
+            Err(error)
+                if error.kind() == io::ErrorKind::AddrNotAvailable && address.port() != 0 =>
+            {
+                tracing::warn!("{}; waiting for it", listen_error(setting, address, error));
+                self.addresses.push(address);
+                let listener = OnceLock::new();
+                self.late.push(Arc::new(LateSocket { setting, address, only_v6, listener }));
+            }
+            Err(error) => return Err(listen_error(setting, address, error).into()),
+        }
+        Ok(())
     }
 
     /// The bound sockets, with the additional one last.
@@ -159,23 +169,12 @@ impl RelaySockets {
         self.sockets.iter().chain(late).chain(&self.loopback).collect()
     }
 
-    /// Binds one address that the service manager does not keep open, and returns it with its port.
-    pub(super) fn temporary(
-        setting: &'static str,
-        address: SocketAddr,
-    ) -> anyhow::Result<(Self, SocketAddr)> {
-        let socket =
-            listen(address, false).map_err(|error| listen_error(setting, address, error))?;
-        let address = socket.local_addr()?;
-        Ok((
-            Self {
-                sockets: vec![socket],
-                late: Vec::new(),
-                loopback: None,
-                addresses: vec![address],
-            },
-            address,
-        ))
+    /// Binds one address that the service manager does not keep open.
+    pub(super) fn temporary(setting: &'static str, address: SocketAddr) -> anyhow::Result<Self> {
+        let mut one = Self::default();
+        let only_v6 = false;
+        one.add(setting, address, only_v6, listen(address, only_v6))?;
+        Ok(one)
     }
 
     /// Accepts a connection on any socket. On the additional one it counts as from 127.0.0.1, so that

@@ -16,13 +16,15 @@ use tokio::sync::{Mutex, mpsc};
 use crate::{
     files,
     protocol::is_global,
-    relay::{PhonePort, PhoneSocket},
+    relay::{MissingAddresses, PhonePort, PhoneSocket},
     tasks,
 };
 
 /// An empty file in the data directory that exists while the port is on. It is not a setting, because a system
 /// service may not write its configuration file.
 const MARKER: &str = "phone-on";
+
+const ADDRESS_MISSING: &str = "this machine does not have the address of relay.phone_listen";
 
 pub struct Phone {
     marker: PathBuf,
@@ -47,7 +49,9 @@ impl Phone {
         let problem = if marker.exists() { port.open().err() } else { None };
         if let Some(problem) = &problem {
             tracing::error!("{problem}; running without the port for phones");
-        } else if let Some(address) = port.address() {
+        } else if let Some(address) = port.address()
+            && port.missing_address().is_empty()
+        {
             tracing::info!(%address, "listening for the phones of owners");
         }
         let port = Mutex::new((port, problem.map(|problem| problem.to_string())));
@@ -64,7 +68,13 @@ impl Phone {
         let was_open = port.address().is_some();
         port.open()?;
         *problem = None;
-        let saved = self.save(true).await;
+
+        // Only a start waits for an address. The user of a command can correct it.
+        let saved = if port.missing_address().is_empty() {
+            self.save(true).await
+        } else {
+            Err(anyhow::anyhow!(ADDRESS_MISSING))
+        };
         if saved.is_err() && !was_open {
             port.close().await;
         }
@@ -87,7 +97,16 @@ impl Phone {
         self.port.lock().await.0.address()
     }
 
+    pub async fn missing_address(&self) -> MissingAddresses {
+        self.port.lock().await.0.missing_address()
+    }
+
     pub async fn state(&self) -> PhoneState {
+        if !self.missing_address().await.is_empty() {
+            let problem = Some(ADDRESS_MISSING.to_owned());
+            return PhoneState { on: true, urls: Vec::new(), problem };
+        }
+
         let (address, problem) = {
             let guard = self.port.lock().await;
             (guard.0.address(), guard.1.clone())

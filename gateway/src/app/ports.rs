@@ -23,16 +23,12 @@ pub(super) struct Ports {
     pub tls: Option<TlsPort>,
     pub tls_addresses: Vec<SocketAddr>,
     pub tls_health: TlsHealth,
+    pub missing_addresses: MissingAddresses,
     pub phone: Phone,
     pub phone_sockets: mpsc::Receiver<PhoneSocket>,
 }
 
 impl Ports {
-    pub fn missing_addresses(&self) -> MissingAddresses {
-        let optional = self.admin.iter().chain(self.tls.iter().map(|tls| &tls.sockets));
-        MissingAddresses::among([&self.relay, &self.proxy].into_iter().chain(optional))
-    }
-
     /// Binds all ports that were not handed over by the service manager. Only `relay.listen` and `relay.proxy_listen`
     /// must succeed. `port` is the relay's port before the gateway restarted itself.
     pub async fn bind(
@@ -56,6 +52,11 @@ impl Ports {
         let tls = TlsPort::open(&config.tls, &config.relay, data_dir, handover, &tls_health).await;
         let tls_addresses = tls.as_ref().map(|tls| tls.addresses().to_vec()).unwrap_or_default();
         let (phone, phone_sockets) = Phone::load(data_dir, config.relay.phone_listen);
+
+        let optional = admin.iter().chain(tls.iter().map(|tls| &tls.sockets));
+        let missing_addresses =
+            MissingAddresses::among([&sockets, &proxy].into_iter().chain(optional))
+                .and(phone.missing_address().await);
         Ok(Self {
             relay: sockets,
             proxy,
@@ -63,6 +64,7 @@ impl Ports {
             tls,
             tls_addresses,
             tls_health,
+            missing_addresses,
             phone,
             phone_sockets,
         })

@@ -90,7 +90,7 @@ impl App {
                 reload.clone(),
                 files.clone(),
                 Arc::new(secrets.clone()),
-                Arc::new(ports.missing_addresses()),
+                Arc::new(ports.missing_addresses),
                 Arc::new(ports.tls_health),
             ],
         );

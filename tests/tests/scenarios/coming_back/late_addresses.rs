@@ -15,6 +15,7 @@ const PRESENT: u8 = 1;
 const LATE: u8 = 2;
 const RELAY_PORT: u16 = 4869;
 const ADMIN_PORT: u16 = 4870;
+const PHONE_PORT: u16 = 4871;
 
 /// A gateway in a namespace that has the address `PRESENT`, and not yet `LATE`.
 struct Host {
@@ -104,4 +105,24 @@ async fn a_late_admin_address_is_bound() {
     host.add_address(ADMIN_PORT).await;
     let admin = format!("{}:{ADMIN_PORT}", host.network.host(LATE));
     assert_eq!(http::get(&admin, "/status").await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, ip and nft"]
+async fn a_late_phone_address_is_bound() {
+    let mut host = Host::start(&[PRESENT], PRESENT).await;
+    let owner = Keys::generate().public_key().to_hex();
+    host.builder.command(&["phone", "on", &owner]).await.assert_success();
+    stop(host.gateway).await;
+
+    let address = format!("{}:{PHONE_PORT}", host.network.host(LATE));
+    host.builder = host.builder.set("relay", "phone_listen", &format!("'{address}'"));
+    host.gateway = host.builder.spawn();
+    host.gateway.stdout_line(TIMEOUT, |line| line == "ready").await;
+    let status = async || host.builder.command(&["phone", "status"]).await.stdout;
+    assert!(status().await.contains("phones cannot connect"));
+    assert!(host.lists_problem().await);
+
+    host.add_address(PHONE_PORT).await;
+    assert!(status().await.starts_with(&format!("ws://{address}")));
 }

@@ -177,6 +177,8 @@ await check("hide and mute", async () => {
     await press(page, "Unmute");
     await sees(page, "Nobody is muted");
     await press(page.getByRole("row").filter({ hasText: "cheap pills" }), "Show");
+    await sees(page, "and its reposts again");
+    await press(page, "Go on");
     await sees(page, "Nothing is hidden");
     assert.equal((await cheap()).length, 3);
 });

@@ -119,7 +119,8 @@ await check("unread in the title", async () => {
 await check("allow and open", async () => {
     const [{ name, site, link }] = rooms[0].clients;
     await ada.context().route(`${site}/**`, (route) => route.fulfill({ body: name }));
-    const [opened] = await Promise.all([ada.context().waitForEvent("page"), press(ada, `Allow and open: ${name}`)]);
+    await press(ada, `Allow and open: ${name}`);
+    const [opened] = await Promise.all([ada.context().waitForEvent("page"), press(ada, "Go on")]);
     await opened.waitForURL(link);
     await opened.close();
     await ada.getByRole("link", { name: `Open in ${name}` }).waitFor();

@@ -153,6 +153,8 @@ await check("web client in a private topic", async () => {
     await openTopic("club");
     await sees(page, "wants to use club");
     await press(page, /^Allow/);
+    await sees(page, "read all of the private topic club");
+    await press(page, "Go on");
     await sees(page, "may use this topic");
     assert.equal(await ask(), "EOSE");
     await press(page, /^Disallow/);
@@ -224,6 +226,8 @@ await check("review", async () => {
     await go(page, "Moderation");
     for (const [text, verb] of [["a fair offer", "Approve"], ["a bad offer", "Reject"]]) {
         await press(page.getByRole("row").filter({ hasText: text }), verb);
+        await sees(page, /the held event/);
+        await press(page, "Go on");
         await page.getByText(text).waitFor({ state: "detached" });
     }
     const offers = (await stored(first.url, { kinds: [1] })).filter((event) => event.content.includes("offer"));

@@ -39,14 +39,16 @@ async fn withdrawn_mail(counter: &Counter<'_>, name: &TopicName) -> Vec<String> 
     lines.collect()
 }
 
-/// The ids of the members that these names or beginnings of ids mean.
-async fn member_ids(
+/// The members that these names or beginnings of ids mean: each by its name, or else by its short id.
+async fn member_names(
     counter: &Counter<'_>,
     name: &TopicName,
     typed: &[String],
 ) -> Result<String, CommandError> {
     let members = Members::read(counter, name).await?;
-    Ok(joined(typed.iter().map(|text| members.find(text)).collect::<Result<Vec<_>, _>>()?))
+    let ids = typed.iter().map(|text| members.find(text)).collect::<Result<Vec<_>, _>>()?;
+    let found = members.list.members.iter().filter(|member| ids.contains(&member.id));
+    Ok(joined(found.map(|member| member.name.as_ref().unwrap_or(&member.short_id))))
 }
 
 impl Irreversible for TopicInvite {
@@ -113,9 +115,12 @@ impl Irreversible for TopicMailbox {
 
 impl Irreversible for TopicRemove {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
-        let id = member_ids(counter, &self.name, std::slice::from_ref(&self.member)).await?;
-        Ok(Preview::of(format!("removes the member {id} from {}; no event is deleted", self.name))
-            .note(ENDS_INVITES))
+        let member = member_names(counter, &self.name, std::slice::from_ref(&self.member)).await?;
+        Ok(Preview::of(format!(
+            "removes the member {member} from {}; no event is deleted",
+            self.name
+        ))
+        .note(ENDS_INVITES))
     }
 }
 
@@ -136,7 +141,7 @@ impl Irreversible for TopicRotate {
 impl Irreversible for TopicConfirm {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
         let name = &self.name;
-        let removed = member_ids(counter, name, &self.remove).await?;
+        let removed = member_names(counter, name, &self.remove).await?;
         let preview =
             Preview::of(format!("lets the listed members get all of the private topic {name}"))
                 .events(private_events(counter, name).await?)

@@ -123,10 +123,13 @@ export function showMembers({ argument: name, refresh }, top, side) {
 	const list = region((/** @type {Reply.Members} */ { members, removals, is_admin, open_invites }) => [
 		members.map((member) => {
 			const about = label(member, members);
-			const remove = () =>
+			const remove = async () =>
 				confirm(
 					`Remove ${about}?`,
-					"They keep what they have, and get nothing new from members that have heard of this.",
+					[
+						p("They keep what they have, and get nothing new from members that have heard of this."),
+						await preview("topic_remove", { name, member: member.id }),
+					],
 					"Remove",
 					() => run("remove", { member: member.id }),
 					[endingInvites(open_invites)],

@@ -6,6 +6,7 @@ import { number, plural, short, sum } from "./format.js";
 import { publicKey } from "./keys.js";
 import { askToBan, mutedAuthors, setMuted, takeBack } from "./moderate.js";
 import { mention, person, shortKey } from "./people.js";
+import { afterPreview } from "./preview.js";
 import { Relay } from "./relay.js";
 import {
 	aside,
@@ -66,7 +67,7 @@ function hiddenCard({ overview, refresh }) {
 			[excerpt(event.content), event.kind !== 1 && muted(`kind ${event.kind}`)],
 			event.hidden.map(hiddenBy),
 			row(
-				button("Show", show, { about }),
+				button("Show", () => afterPreview("Show", "unhide", { id: event.id }, show), { about }),
 				window.nostr && topic && by && button("Take back", () => withdraw(event, topic, by), { about }),
 			),
 		];
@@ -93,16 +94,15 @@ function hiddenCard({ overview, refresh }) {
 export function moderation(context) {
 	const { refresh } = context;
 	/** @type {(held: Held, verb: string) => Child} */
-	const decide = ({ event }, verb) =>
-		button(
-			verb,
-			async () => {
-				await command("review_decide", { id: event.id, approve: verb === "Approve" });
-				toast(verb === "Approve" ? "Approved." : "Rejected.");
-				await refresh();
-			},
-			{ about: short(event.id) },
-		);
+	function decide({ event }, verb) {
+		const fields = { id: event.id, approve: verb === "Approve" };
+		async function run() {
+			await command("review_decide", fields);
+			toast(fields.approve ? "Approved." : "Rejected.");
+			await refresh();
+		}
+		return button(verb, () => afterPreview(verb, "review_decide", fields, run), { about: short(event.id) });
+	}
 	const held = region((/** @type {HeldList} */ { lines, total }) => [
 		table(
 			["Author", "Text", "Held by", ""],

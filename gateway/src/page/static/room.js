@@ -2,6 +2,7 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { showVia } from "./people.js";
+import { afterPreview } from "./preview.js";
 import { button, card, code, copyable, muted, notice, p, spread } from "./widgets.js";
 
 /** @type {(members: Reply.RoomMember[], names: Strings) => Map<string, string[]>} Any member can claim any key. */
@@ -43,7 +44,9 @@ export function showRoom({ overview, argument: name, refresh, signal }, side) {
 		if (client.is_allowed)
 			return h("a", { href: client.link, target: "_blank", rel: "noopener noreferrer" }, `Open in ${client.name}`);
 		if (overview.role !== "operator") return muted("Sign in to allow it");
-		return button("Allow and open", () => allowAndOpen(client), { about: client.name });
+		const allow = () =>
+			afterPreview(`Allow ${client.name}`, "topic_allow", { name, origin: client.site }, () => allowAndOpen(client));
+		return button("Allow and open", allow, { about: client.name });
 	}
 
 	const links = region((/** @type {Reply.RoomLinks} */ { address, clients }) => [

@@ -1,5 +1,6 @@
 // Web sites that use private topics, or want to.
 import { command } from "./api.js";
+import { afterPreview } from "./preview.js";
 import { bdi, button, code, muted, notice, row, toast } from "./widgets.js";
 
 /** @type {(site: Reply.SiteStatus, isAllowed: boolean, refresh: Refresh) => Promise<void>} */
@@ -12,6 +13,10 @@ async function change({ origin, topic }, isAllowed, refresh) {
 /** @type {(site: Reply.SiteStatus, role: Role, refresh: Refresh) => Child} */
 export function siteRequest(site, role, refresh) {
 	const about = `${site.origin} in ${site.topic}`;
+	const allow = () =>
+		afterPreview(`Allow ${site.origin}`, "topic_allow", { name: site.topic, origin: site.origin }, () =>
+			change(site, true, refresh),
+		);
 	return notice(
 		"warn",
 		code(site.origin),
@@ -19,11 +24,7 @@ export function siteRequest(site, role, refresh) {
 		bdi(site.topic),
 		". It could then read the whole topic, and write to it. ",
 		role === "operator"
-			? [
-					button("Allow", () => change(site, true, refresh), { about }),
-					" ",
-					button("Dismiss", () => change(site, false, refresh), { about }),
-				]
+			? [button("Allow", allow, { about }), " ", button("Dismiss", () => change(site, false, refresh), { about })]
 			: ["To answer, sign in with ", code("nostr-gateway open"), "."],
 	);
 }

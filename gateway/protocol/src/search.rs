@@ -109,10 +109,12 @@ impl Search {
     /// case, so that none is ignored.
     pub fn is_in(&self, text: &str) -> bool {
         let text = text.to_lowercase();
-        let mut all = pieces(&self.text).peekable();
-        !self.is_cut
-            && all.peek().is_some()
-            && all.all(|piece| piece.is_in(&text) != piece.excluded)
+        self.is_usable() && pieces(&self.text).all(|piece| piece.is_in(&text) != piece.excluded)
+    }
+
+    /// Whether [`Self::is_in`] can apply it: it is neither empty nor cut.
+    pub fn is_usable(&self) -> bool {
+        !self.is_cut && pieces(&self.text).next().is_some()
     }
 }
 
@@ -127,7 +129,7 @@ struct Piece<'t> {
 impl Piece<'_> {
     /// Whether it occurs in a text in lower case, and not only inside a word.
     fn is_in(self, text: &str) -> bool {
-        let prefix = self.text.strip_suffix('*').filter(|_| !self.quoted);
+        let prefix = if self.quoted { None } else { self.text.strip_suffix('*') };
         let wanted = prefix.unwrap_or(self.text).to_lowercase();
 
         // Scripts without spaces have no case either.

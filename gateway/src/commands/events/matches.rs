@@ -5,7 +5,7 @@ use std::{collections::HashSet, sync::Arc};
 use crate::{
     commands::{CommandError, Context},
     pipeline::{EventReader, Role, ScanItem, Scope, StoreError, Viewer},
-    protocol::{Event, EventId, Filter, TopicName, client_message::Completeness},
+    protocol::{Event, EventId, Filter, TopicName, client_message::Completeness, search::Search},
 };
 
 /// Events per query. Between queries, no database snapshot or connection is held.
@@ -18,6 +18,8 @@ const PAGE_BYTES: usize = 4 << 20;
 pub struct MatchPager {
     reader: Arc<dyn EventReader>,
     filter: Filter,
+    /// A search of which the index would ignore a part. It is applied to the content of each event instead.
+    literal: Option<Search>,
     scope: Scope,
     viewer: Arc<Viewer>,
     /// Events left until the filter's `limit`.
@@ -35,14 +37,13 @@ impl MatchPager {
         topic: &Option<TopicName>,
     ) -> Result<Self, CommandError> {
         super::require_topic(gateway, topic).await?;
-        let filter = super::filter(filter)?;
-        if filter.search.as_ref().is_some_and(|search| !search.is_whole()) {
-            return Err(CommandError::invalid(
-                "the filter: part of this `search` would be ignored, so it would find too much; write 1 to 16 words \
-                 of at most 32 characters, and put those with a colon in quotation marks",
-            ));
+        let mut filter = super::filter(filter)?;
+
+        let literal = filter.search.take_if(|search| !search.is_whole());
+        if literal.as_ref().is_some_and(|search| !search.is_usable()) {
+            return Err(CommandError::invalid("the filter: `search` is empty, or too long"));
         }
-        Ok(Self::new(gateway, filter, topic.as_ref(), Role::Operator))
+        Ok(Self { literal, ..Self::new(gateway, filter, topic.as_ref(), Role::Operator) })
     }
 
     pub fn new(gateway: &Context, filter: Filter, topic: Option<&TopicName>, role: Role) -> Self {
@@ -54,10 +55,11 @@ impl MatchPager {
             of_last_second: HashSet::new(),
             over: filter.matches_nothing(),
             filter,
+            literal: None,
         }
     }
 
-    /// Whether the filter has `search`. Then the best matches are returned, not all.
+    /// Whether it uses the search index. Then the best matches are returned, not all.
     pub fn is_search(&self) -> bool {
         self.filter.words().is_some()
     }
@@ -67,15 +69,32 @@ impl MatchPager {
     /// # Errors
     /// When the database cannot be read, or the query takes too long.
     pub async fn next(&mut self) -> Result<Vec<Event>, StoreError> {
-        if self.over || self.left == 0 {
-            return Ok(Vec::new());
+        while !self.over && self.left > 0 {
+            // For a literal search, the limit says nothing about how many events must be read.
+            let size = if self.literal.is_some() { PAGE } else { self.left.min(PAGE) };
+            let mut page = self.advance(size).await?;
+            if let Some(search) = &self.literal {
+                page.retain(|event| search.is_in(&event.content));
+            }
+
+            page.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
+            self.left -= page.len() as u64;
+            if !page.is_empty() {
+                return Ok(page);
+            }
         }
+        Ok(Vec::new())
+    }
+
+    /// Reads about `size` further events.
+    async fn advance(&mut self, size: u64) -> Result<Vec<Event>, StoreError> {
         if self.is_search() {
             self.over = true;
-            return self.page(self.left.min(PAGE)).await.map(|(events, _)| events);
+            return self.page(size).await.map(|(events, _)| events);
         }
+
         let again = self.of_last_second.len() as u64;
-        let (mut page, complete) = self.page(self.left.min(PAGE) + again).await?;
+        let (page, complete) = self.page(size + again).await?;
         let Some(oldest) = page.last().map(|event| event.created_at) else {
             self.over = true;
             return Ok(Vec::new());
@@ -87,8 +106,6 @@ impl MatchPager {
         }
         let of_oldest = page.iter().filter(|event| event.created_at == oldest);
         self.of_last_second.extend(of_oldest.map(|event| event.id));
-        page.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
-        self.left -= page.len() as u64;
         Ok(page)
     }
 
@@ -127,6 +144,10 @@ impl MatchPager {
 
     /// The database's own count, unless that is an estimate.
     pub async fn exact_count(&self) -> Result<Option<u64>, StoreError> {
+        if self.literal.is_some() {
+            return Ok(None);
+        }
+
         let (scope, viewer) = (self.scope.clone(), self.viewer.clone());
         let counted = self.reader.count(vec![self.filter.clone()], scope, viewer).await?;
         Ok((!counted.approximate).then_some(counted.count.min(self.left)))

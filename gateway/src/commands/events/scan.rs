@@ -73,7 +73,7 @@ impl Command for Scan {
             return Err(CommandError::refused("search is disabled (storage.search)"));
         }
         if let Some(peer) = &self.peer {
-            if !self.count || matches.is_search() {
+            if !self.count || super::filter(&self.filter)?.search.is_some() {
                 return Err(CommandError::invalid(
                     "`peer` needs `count`, and a filter without `search`",
                 ));

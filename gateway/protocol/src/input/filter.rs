@@ -52,14 +52,19 @@ pub fn selection(json: &str) -> Result<Filter, String> {
         return Err(why.to_owned());
     }
 
-    // A script writes this for a variable that is not set.
+    check_no_null(json)?;
+    Ok(filter)
+}
+
+/// Refuses a condition without a value. A script writes that for a variable that is not set.
+pub fn check_no_null(json: &str) -> Result<(), String> {
     let value: Value = serde_json::from_str(json).unwrap_or_default();
     if let Some((name, _)) =
         value.as_object().into_iter().flatten().find(|(_, value)| value.is_null())
     {
         return Err(format!("{name} is null; give it a value, or leave it out"));
     }
-    Ok(filter)
+    Ok(())
 }
 
 /// Converts dates in `since` and `until` to Unix seconds. Returns whether the filter changed.

@@ -8,7 +8,7 @@ mod names;
 mod tests;
 mod units;
 
-pub use filter::{check_times, decode_dates, filter, selection};
+pub use filter::{check_no_null, check_times, decode_dates, filter, selection};
 pub use names::{event_id, new_topic_name, public_key, relay_url, with_scheme};
 pub use units::{
     DURATION_UNITS, date, date_text, duration, duration_text, moment, seconds, size, size_text,

@@ -33,6 +33,7 @@ fn durations_are_read_and_said_in_words() {
         ("90s", 90, "90 seconds"),
         ("6m", 360, "6 minutes"),
         ("1h30m", 5_400, "90 minutes"),
+        ("1 hour 30 min", 5_400, "90 minutes"),
         ("1.5h", 5_400, "90 minutes"),
         ("+30d", 30 * DAY, "30 days"),
         ("30 Days", 30 * DAY, "30 days"),
@@ -49,6 +50,7 @@ fn durations_are_read_and_said_in_words() {
     {
         assert!(seconds(text).is_err(), "{text}");
     }
+    assert!(seconds(&format!("{}s 1000ms", u64::MAX)).is_err());
 }
 
 #[test]
@@ -61,10 +63,21 @@ fn a_moment_is_an_age_a_date_or_unix_seconds() {
         ("2026-12-01", DECEMBER),
         ("2026-12-01 00:01 UTC", DECEMBER + 60),
         ("2026-12-01T00:00:05Z", DECEMBER + 5),
+        ("2026-12-01T00:00:05.250Z", DECEMBER + 5),
     ] {
         assert_eq!(moment(text, DECEMBER), Ok(time), "{text}");
     }
-    for text in ["30", "2026", "20261201", "2026-02-30", "01/12/2026", "2026-12-01T00:00+02:00"] {
+    for text in [
+        "30",
+        "2026",
+        "20261201",
+        "2026-02-30",
+        "01/12/2026",
+        "2026-12-01T00:00+02:00",
+        "2026-12-01T00:00:00+02:00",
+        "2026-12-01T00:00:00.000+09:00",
+        "2026-12-01T00:00:00.000-05:00",
+    ] {
         assert!(moment(text, DECEMBER).is_err(), "{text}");
     }
     assert_eq!(date_text(DECEMBER + 60), "2026-12-01 00:01 UTC");

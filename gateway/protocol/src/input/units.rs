@@ -50,14 +50,23 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         return Err(DURATION_HINT.to_owned());
     }
 
-    // The library knows neither `mo` nor capitals.
-    let mut normal = String::new();
-    for run in characters.chunk_by(|a, b| a.is_alphabetic() == b.is_alphabetic()) {
-        let run = String::from_iter(run);
-        let lower = run.to_lowercase();
-        normal += if run == "M" || lower == "mo" { "months" } else { &lower };
+    // Each number with its unit is read alone, because the library can panic when it adds them.
+    let mut sum = Duration::ZERO;
+    for part in characters.chunk_by(|a, b| !a.is_alphabetic() || b.is_alphabetic()) {
+        let next = one_duration(&String::from_iter(part)).and_then(|part| sum.checked_add(part));
+        sum = next.ok_or(DURATION_HINT)?;
     }
-    humantime::parse_duration(&normal).map_err(|_| DURATION_HINT.to_owned())
+    Ok(sum)
+}
+
+/// Reads one number with its unit.
+fn one_duration(text: &str) -> Option<Duration> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic)?);
+
+    // The library knows neither `mo` nor capitals.
+    let lower = unit.to_lowercase();
+    let unit = if unit == "M" || lower == "mo" { "months" } else { &lower };
+    humantime::parse_duration(&format!("{number}{unit}")).ok()
 }
 
 /// Reads a duration of whole seconds.
@@ -80,6 +89,13 @@ pub fn duration_text(seconds: u64) -> String {
 /// Reads a date in UTC, with or without a time of day. Returns Unix seconds.
 pub fn date(text: &str) -> Result<u64, String> {
     let text = text.trim().trim_end_matches(" UTC").trim_end_matches('Z');
+
+    // The library would ignore a time zone after a fraction of a second.
+    let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
+    if !fraction.trim_end_matches("+00:00").bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(DATE_HINT.to_owned());
+    }
+
     let rest = match text.matches(':').count() {
         0 => "T00:00:00",
         1 => ":00",

@@ -48,12 +48,15 @@ impl Offline {
             return Ok(Self { gateway: Arc::new(gateway), _data_dir: data_dir });
         }
         let secrets = match needs {
-            Needs::Key => Some(secrets::open(&config.secrets, &path).await?),
+            Needs::Key | Needs::RulesAndKey => Some(secrets::open(&config.secrets, &path).await?),
             _ => None,
         };
         // No relay is listening, so no event can refer to this one by its address.
         let own_urls = relay::own_urls(&config.relay, &[]);
-        let activity = if needs == Needs::Rules { Activity::Idle } else { Activity::Full };
+        let activity = match needs {
+            Needs::Rules | Needs::RulesAndKey => Activity::Idle,
+            _ => Activity::Full,
+        };
         let core = GatewayCore::start(config, &data_dir, own_urls, metrics, activity).await?;
         let rejoined = rejoin(&core).await;
         let moderator = core.moderator(None);

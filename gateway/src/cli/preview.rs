@@ -22,10 +22,10 @@ pub struct PreviewFlags {
 impl PreviewFlags {
     /// What must be started for a command with these needs. A dry run must not start retention.
     pub fn needs(self, needs: Needs) -> Needs {
-        if self.dry_run && matches!(needs, Needs::Pipeline | Needs::Key) {
-            Needs::Rules
-        } else {
-            needs
+        match needs {
+            Needs::Pipeline if self.dry_run => Needs::Rules,
+            Needs::Key if self.dry_run => Needs::RulesAndKey,
+            _ => needs,
         }
     }
 

@@ -65,8 +65,9 @@ pub fn run(args: SyncArgs, global: &GlobalArgs) -> Outcome {
         (direction != Direction::Up, direction != Direction::Down, Some(json!(filter).to_string()));
     let proxy = super::proxy::of_command(&url, global)?;
     let command = RelaySync { url, proxy, down, up, filter, topic, dry_run, auth, local: false };
-    let pipeline = PreviewFlags { dry_run, output }.needs(Needs::Pipeline);
-    let session = Session::open(global, if auth { Needs::Key } else { pipeline }, Missing::Create)?;
+    let needs = if auth { Needs::Key } else { Needs::Pipeline };
+    let session =
+        Session::open(global, PreviewFlags { dry_run, output }.needs(needs), Missing::Create)?;
 
     // Its own dry run goes on, and compares with the relay.
     PreviewFlags { dry_run: false, output }.ask(&session, &command)?;

@@ -56,11 +56,9 @@ fn add(command: &UpstreamAdd, flags: PreviewFlags, global: &GlobalArgs) -> Outco
     let mut editor = ConfigEditor::open(global)?;
     let config = ConfigFile::open(&editor.sources)?.load()?.config;
     if !editor.session.runtime().block_on(editor.session.is_answering()) {
-        editor.session.use_files(
-            &editor.sources,
-            &config,
-            flags.needs(if command.auth { Needs::Key } else { Needs::Pipeline }),
-        )?;
+        // A dry run does not contact the relay.
+        let needs = if command.auth && !flags.dry_run { Needs::Key } else { Needs::Pipeline };
+        editor.session.use_files(&editor.sources, &config, flags.needs(needs))?;
     }
     if !flags.ask(&editor.session, command)? {
         return Ok(());

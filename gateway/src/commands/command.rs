@@ -20,6 +20,8 @@ pub enum Needs {
     Pipeline,
     /// Also the gateway's key.
     Key,
+    /// The rules and the key, for a dry run that authenticates at a relay.
+    RulesAndKey,
 }
 
 /// The action and the details of a line in the audit file.

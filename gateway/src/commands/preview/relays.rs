@@ -24,6 +24,14 @@ use crate::{
     upstream::{PublishSelection, StreamError, config::History},
 };
 
+/// See `docs/spec/sharing.md`: what a relay serves is no secret.
+const FETCHED_LISTS_STAY_PUBLIC: &str =
+    "profiles and lists that were fetched before count as public, so streams may send them";
+
+fn has_private(counter: &Counter<'_>, topics: &[TopicName]) -> bool {
+    topics.iter().any(|topic| counter.private.contains(topic))
+}
+
 /// The relay without its path and query, which may have a token.
 fn relay_name(text: &str) -> Result<String, CommandError> {
     let url = input::relay_url(text).map_err(CommandError::invalid)?;
@@ -32,7 +40,7 @@ fn relay_name(text: &str) -> Result<String, CommandError> {
 
 /// Where the events are that a command sends.
 fn source(counter: &Counter<'_>, topics: &[TopicName]) -> Result<String, CommandError> {
-    if topics.iter().any(|topic| counter.private.contains(topic)) {
+    if has_private(counter, topics) {
         return Err(CommandError::refused("private topics are never sent to relays"));
     }
     Ok(match topics {
@@ -41,19 +49,16 @@ fn source(counter: &Counter<'_>, topics: &[TopicName]) -> Result<String, Command
     })
 }
 
-/// The stored events that a relay may get. Plugins may withhold some of them.
+/// The stored events that `sync` may send. Plugins may withhold some of them.
 async fn sendable(
     counter: &Counter<'_>,
     filter: Filter,
-    topics: &[TopicName],
+    topic: Option<&TopicName>,
     gets_local: bool,
 ) -> Result<EventCount, CommandError> {
-    let (only_topic, now) = (topics.first().filter(|_| topics.len() == 1), unix_now());
-    let mut is_sent = |event: &Event, placement: &Placement| {
-        WayOut::Relay.bars(event, now).is_none()
-            && (topics.is_empty() || topics.iter().any(|topic| placement.topics.contains(topic)))
-    };
-    counter.matching(filter, only_topic, Role::Relay { gets_local }, &mut is_sent).await
+    let now = unix_now();
+    let mut is_sent = |event: &Event, _: &Placement| WayOut::Relay.bars(event, now).is_none();
+    counter.matching(filter, topic, Role::Relay { gets_local }, &mut is_sent).await
 }
 
 impl Irreversible for RelaySync {
@@ -69,12 +74,13 @@ impl Irreversible for RelaySync {
         };
         let fetching = format!("fetches from {relay} {events}, and shares them in {place}");
         if !self.up {
-            return Ok(Preview::of(fetching));
+            return Ok(Preview::of(fetching)
+                .note_if(has_private(counter, topics), FETCHED_LISTS_STAY_PUBLIC));
         }
 
         let (source, gets_local) = (source(counter, topics)?, filter.authors.is_some());
         Ok(Preview::of(format!("sends to {relay} what it lacks of {events}, in {source}"))
-            .events(sendable(counter, filter, topics, gets_local).await?)
+            .events(sendable(counter, filter, self.topic.as_ref(), gets_local).await?)
             .note_if(
                 gets_local,
                 "that includes local events, because the filter names their authors",
@@ -85,13 +91,23 @@ impl Irreversible for RelaySync {
 
 impl Irreversible for OwnerBring {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
-        let Some(topic) = &self.topic else { return Ok(Preview::default()) };
-        counter.require_joined(topic)?;
-        Ok(Preview::of(format!(
-            "shares the profile, follows, relay lists and all posts of {} that the relays have, of any age, in {}",
-            self.key.npub(),
-            destination(counter, self.topic.as_slice())
-        )))
+        let npub = self.key.npub();
+        let action = match &self.topic {
+            Some(topic) => {
+                counter.require_joined(topic)?;
+                format!(
+                    "shares the profile, follows, relay lists and all posts of {npub} that the relays have, of any age, in {}",
+                    destination(counter, self.topic.as_slice())
+                )
+            }
+            None => format!("fetches the events of {npub}, and shares them in no topic"),
+        };
+        Ok(Preview::of(action)
+            .note_if(has_private(counter, self.topic.as_slice()), FETCHED_LISTS_STAY_PUBLIC)
+            .note_if(
+                !counter.owners.contains(&self.key),
+                "the key becomes an owner, whose phone can read all private topics",
+            ))
     }
 }
 
@@ -144,9 +160,15 @@ impl Irreversible for UpstreamAdd {
                 past(history)
             );
             if history != History::None {
-                let since = filter.since.max(Some(history.since(unix_now())));
-                let stored = Filter { since, ..filter.clone() };
-                preview.events = Some(sendable(counter, stored, &self.topics, false).await?);
+                let selection = PublishSelection {
+                    stream: self.name.as_deref().unwrap_or_default().into(),
+                    url: self.normal_url()?.into(),
+                    filter: filter.clone(),
+                    topics: self.topics.clone(),
+                    private: counter.private.clone(),
+                };
+                let cursor = history.first_cursor(*counter.store.head().borrow(), unix_now());
+                preview.events = Some(counter.unsent(&[(selection, cursor)]).await?);
             }
             if continues_earlier_stream(self, counter).await? {
                 preview.action += "; under the name of a removed stream, also all that has arrived since that one stopped";
@@ -156,6 +178,7 @@ impl Irreversible for UpstreamAdd {
         }
 
         Ok(preview
+            .note_if(has_private(counter, &self.topics), FETCHED_LISTS_STAY_PUBLIC)
             .note_if(
                 self.context,
                 "profiles, answers and what they answer go along, also older ones",

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     accounts::{self, AccountUse},
     audience,
-    config::{RetentionConfig, StorageConfig},
+    config::{EMPTY_DATABASE_BYTES, RetentionConfig, StorageConfig},
     open,
     tables::rights::LISTED_KEYS,
     tag_index::TagTail,
@@ -209,8 +209,8 @@ impl<'a> DryRun<'a> {
         covered.fold(Total::default(), |sum, (_, total)| sum.plus(*total))
     }
 
-    /// The real removal measures the files after each step. This assumes that they shrink in proportion to
-    /// the JSON of the events.
+    /// The real removal measures the files after each step. This assumes that what they have beyond an empty
+    /// database shrinks in proportion to the JSON of the events.
     fn estimate_size_limit(
         &self,
         stored: Total,
@@ -218,7 +218,8 @@ impl<'a> DryRun<'a> {
         search_bytes: u64,
     ) -> Result<(), StoreError> {
         let used = vacuum::file_size(self.database)?.used() + search_bytes;
-        let fitting = u128::from(stored.bytes) * u128::from(max_bytes) / u128::from(used.max(1));
+        let for_events = |bytes: u64| u128::from(bytes.saturating_sub(EMPTY_DATABASE_BYTES).max(1));
+        let fitting = u128::from(stored.bytes) * for_events(max_bytes) / for_events(used);
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX);
         let limit = SizeLimit::load(self.database, max_bytes)?;
         let [ordinary, exempt] = limit.rules();

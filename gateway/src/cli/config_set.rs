@@ -10,7 +10,8 @@ use super::{Failure, GlobalArgs, Outcome, PreviewFlags, config_editor::ConfigEdi
 use crate::{
     commands::{config_file::effect, topic::TopicList},
     config::{Config, ConfigFile, toml_file::format_value},
-    protocol::input,
+    gossip::TopicStatus,
+    protocol::{TopicName, input},
 };
 
 #[derive(Args)]
@@ -43,20 +44,15 @@ pub fn unset(args: &KeyArgs, global: &GlobalArgs) -> Outcome {
 }
 
 /// Refuses a new topic that was probably not meant as a name.
-fn check_new_topics(before: &Config, after: &Config, editor: &ConfigEditor) -> Outcome {
-    let joined = editor.session.ask(&TopicList {}).map(|list| list.topics).unwrap_or_default();
+fn check_new_topics(before: &Config, after: &Config, joined: &[TopicStatus]) -> Outcome {
+    let is_known = |name: &TopicName| {
+        before.topics.join.contains(name) || joined.iter().any(|topic| topic.name == *name)
+    };
 
-    for name in after.topics.join.iter().filter(|name| !before.topics.join.contains(name)) {
-        let topic = joined.iter().find(|topic| topic.name == *name);
-        if topic.is_some_and(|topic| topic.private) {
-            eprintln!(
-                "warning: {name} is a private topic here, and stays so; its entry has no effect"
-            );
-        } else if let (None, Err(why)) = (topic, input::new_topic_name(name)) {
-            return Err(Failure::usage(format!(
-                "{why}\nif it really is a topic's name, add --force"
-            )));
-        }
+    for name in after.topics.join.iter().filter(|name| !is_known(name)) {
+        input::new_topic_name(name).map_err(|why| {
+            Failure::usage(format!("{why}\nif it really is a topic's name, add --force"))
+        })?;
     }
     Ok(())
 }
@@ -65,21 +61,32 @@ fn check_new_topics(before: &Config, after: &Config, editor: &ConfigEditor) -> O
 fn change(args: &KeyArgs, new: Option<&SetArgs>, global: &GlobalArgs) -> Outcome {
     let (key, editor) = (args.key.as_str(), ConfigEditor::open(global)?);
     let mut file = ConfigFile::open(&editor.sources)?;
-    let before = file.load().map(|loaded| loaded.config).unwrap_or_default();
+    let before = file.load_with_own(key).map(|loaded| loaded.config).unwrap_or_default();
     let value = new.map(|new| file.set(key, &new.value)).transpose()?;
     if value.is_none() {
         file.unset(key)?;
     }
-    let (loaded, path) = (file.load()?, file.path().to_owned());
 
-    if key == "topics.join" && new.is_some_and(|new| !new.force) {
-        check_new_topics(&before, &loaded.config, &editor)?;
+    // The preview is about the typed value, which applies as soon as nothing overrides it.
+    let loaded = file.load_with_own(key)?;
+    let set_by = file.load()?.provenance.of(key).clone();
+    let path = file.path().to_owned();
+
+    let mut joined = Vec::new();
+    if key == "topics.join" {
+        joined = editor.session.ask(&TopicList {}).map(|list| list.topics).unwrap_or_default();
+        if new.is_some_and(|new| !new.force) {
+            check_new_topics(&before, &loaded.config, &joined)?;
+        }
     }
+
     let known = before.warnings();
     for warning in loaded.config.warnings().iter().filter(|warning| !known.contains(warning)) {
         eprintln!("warning: {warning}");
     }
-    if !args.flags.announce(&preview::of_change(key, &before, &loaded))? {
+    let preview = preview::of_change(key, &before, &loaded, &joined)
+        .note_if(set_by.overrides_file(), format!("that applies only to a start without {set_by}"));
+    if !args.flags.announce(&preview)? {
         return Ok(());
     }
 
@@ -90,7 +97,6 @@ fn change(args: &KeyArgs, new: Option<&SetArgs>, global: &GlobalArgs) -> Outcome
     let reloaded = editor.apply(Some((action, json!({ "key": key }))))?;
     let needs_restart =
         reloaded.is_some_and(|reloaded| reloaded.needs_restart.iter().any(|other| other == key));
-    let set_by = loaded.provenance.of(key);
     let overridden_by = set_by.overrides_file().then(|| set_by.to_string());
     let reply = json!({
         "key": key, "value": value, "file": path.to_string_lossy(), "running": editor.is_live,

@@ -56,6 +56,7 @@ mod sync;
 mod tests;
 mod timeline;
 mod topic;
+mod topic_names;
 mod upstream;
 
 use std::{path::PathBuf, process::ExitCode};

@@ -7,7 +7,7 @@ use anyhow::Context;
 use tokio::signal;
 use tokio_util::sync::CancellationToken;
 
-use super::{Failure, INTERRUPTED, Outcome, USAGE, logging};
+use super::{Failure, INTERRUPTED, Outcome, USAGE, logging, topic_names};
 use crate::{
     app::{App, restore::configuration},
     config::{self, Loaded, Sources},
@@ -30,10 +30,13 @@ pub fn run(sources: Sources, after_restore: Option<u16>) -> Outcome {
         errors.iter().for_each(|error| logging::print_error(format, error));
         Failure::Reported(USAGE)
     })?;
-    logging::init(loaded.config.log.format).map_err(|error| {
+    let refuse = |error: String| {
         logging::print_error(loaded.config.log.format, &error);
         Failure::Reported(USAGE)
-    })?;
+    };
+    topic_names::check_flags(&sources, &loaded).map_err(refuse)?;
+    logging::init(loaded.config.log.format).map_err(|error| refuse(error.to_string()))?;
+
     let _log = log_queue::start();
     for warning in loaded.config.warnings() {
         tracing::warn!("{warning}");

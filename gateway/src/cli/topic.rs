@@ -1,22 +1,19 @@
 //! `nostr-gateway topic`: manages the topics of the running gateway.
 
-use std::{
-    fs,
-    io::{self, IsTerminal, Read},
-    path::Path,
-};
+use std::io::{self, IsTerminal, Read};
 
 use clap::Subcommand;
 use nostr_gateway_sys::text_encoding;
 use serde_json::json;
 
 use super::{
-    Failure, GlobalArgs, Outcome, Output, Previewed, Printed, Session, output::Bar, print,
-    print_reply, show,
+    Failure, GlobalArgs, Outcome, Output, Previewed, Printed, Session,
+    output::Bar,
+    print, print_reply, show,
+    topic_names::{self, MAX_INPUT_BYTES},
 };
 use crate::{
     commands::topic::*,
-    permissions,
     protocol::{
         TopicName, input,
         private::{
@@ -30,9 +27,6 @@ use crate::{
 const KEEP_SECRET: &str = "Keep this key secret: it gives permanent control over the topic's \
                            membership. On another member or a new machine, run `nostr-gateway topic \
                            import-admin -` there.";
-
-/// Of a file or standard input with an invite.
-const MAX_INPUT_BYTES: u64 = 64 * 1024;
 
 #[derive(Subcommand)]
 pub enum TopicCommand {
@@ -108,11 +102,12 @@ pub fn run(command: TopicCommand, global: &GlobalArgs) -> Outcome {
             args.run(global)
         }
         TopicCommand::Join(Printed { mut command, output }) => {
-            if !command.force && has_invite(&command.topic) && !is_joined(&command.topic, global)? {
+            if !command.force
+                && let Err(why) = topic_names::check_no_invite_file(&command.topic)
+                && !is_joined(&command.topic, global)?
+            {
                 return Err(Failure::usage(format!(
-                    "this is a file with a link or an invite; to use it: nostr-gateway topic join - < {}\n\
-                     if it really is a topic's name, add --force",
-                    permissions::quoted(Path::new(&command.topic))
+                    "{why}\nif it really is a topic's name, add --force"
                 )));
             }
             command.topic = name_or_invite(command.topic).map_err(Failure::usage)?;
@@ -146,14 +141,6 @@ pub fn run(command: TopicCommand, global: &GlobalArgs) -> Outcome {
         ),
         TopicCommand::Sync(args) => sync(&args.command, args.output, global),
     }
-}
-
-/// Whether a file of this name has a link or an invite.
-fn has_invite(name: &str) -> bool {
-    let is_small =
-        fs::metadata(name).is_ok_and(|found| found.is_file() && found.len() <= MAX_INPUT_BYTES);
-    let text = is_small.then(|| text_encoding::decode(&fs::read(name).ok()?)).flatten();
-    text.is_some_and(|text| text.split_whitespace().any(is_meant_as_invite))
 }
 
 fn is_joined(name: &str, global: &GlobalArgs) -> Outcome<bool> {

@@ -123,9 +123,10 @@ impl From<TopicError> for CommandError {
     fn from(error: TopicError) -> Self {
         match error {
             TopicError::NotJoined(_) => Self::unknown(error),
-            TopicError::Invite | TopicError::BadLink | TopicError::Endpoint(_) => {
-                Self::invalid(error)
-            }
+            TopicError::Invite
+            | TopicError::OddName(_)
+            | TopicError::BadLink
+            | TopicError::Endpoint(_) => Self::invalid(error),
             TopicError::Store(_) | TopicError::Secrets(_) | TopicError::SecretStays(_) => {
                 Self::failed(error)
             }

@@ -51,6 +51,22 @@ impl ConfigFile {
         self.load_from(&self.sources)
     }
 
+    /// The same, but with the file's value of this key, unless only a flag or variable for it makes the rest valid.
+    ///
+    /// # Errors
+    /// With all errors in it.
+    pub fn load_with_own(&self, key: &str) -> Result<Loaded, EditError> {
+        let loaded = self.load()?;
+        if !loaded.provenance.of(key).overrides_file() {
+            return Ok(loaded);
+        }
+
+        let variable = format!("{}{}", layers::PREFIX, key.replace('.', "__").to_uppercase());
+        let mut sources = Sources { flags: Flags::default(), ..self.sources.clone() };
+        sources.environment.retain(|(name, _)| *name != *variable);
+        Ok(self.load_from(&sources).unwrap_or(loaded))
+    }
+
     /// Checks the changes and writes them. Blocks.
     ///
     /// # Errors
@@ -109,9 +125,18 @@ impl ConfigFile {
                      run this command again"
                 )));
             }
-            self.toml.set(&["topics", "default"], &json!(topics.default))?;
+
+            // A flag has made it a default topic already. The file's earlier defaults would end that.
+            if !config.topics.default.contains(name) {
+                self.toml.set(&["topics", "default"], &json!(topics.default))?;
+            }
         }
         Ok(true)
+    }
+
+    /// The topics that a start without flags would have in `topics.default`.
+    pub fn default_topics(&self) -> Vec<TopicName> {
+        self.load_without_flags().map(|loaded| loaded.config.topics.default).unwrap_or_default()
     }
 
     /// Adds an `[[upstream]]` with these further keys.

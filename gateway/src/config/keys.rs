@@ -12,10 +12,10 @@ pub(super) fn section(name: &str) -> Option<&'static Section> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 
-/// The allowed values of a key like `relay.name`.
-pub fn form_of(key: &str) -> Option<&'static Form> {
+/// The description and the allowed values of a key like `relay.name`.
+pub fn definition_of(key: &str) -> Option<&'static Key> {
     let (first, name) = key.split_once('.')?;
-    Some(&section(first)?.key(name)?.form)
+    section(first)?.key(name)
 }
 
 /// Converts what people type, like `500MB`, to the value of the key. What cannot be read stays, for [`problems`].

@@ -37,6 +37,11 @@ impl LastStart {
     }
 }
 
+/// The flags of the last start, if it was recorded. Blocks.
+pub(crate) fn last_flags(data_dir: &Path) -> Option<Flags> {
+    Some(LastStart::read(data_dir)?.flags)
+}
+
 /// The paths need not exist.
 pub fn is_same_file(one: &Path, other: &Path) -> bool {
     absolute(one).ok() == absolute(other).ok()

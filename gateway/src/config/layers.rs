@@ -119,31 +119,39 @@ fn texts(figment: &Figment, key: &str) -> BTreeSet<String> {
 
 /// For each `--upstream URL`, adds a stream from that relay to `topics.default`. It is named after the host.
 fn with_upstreams(mut figment: Figment, urls: &[String]) -> Figment {
-    let mut names = BTreeSet::from([SYNC_NAME.to_owned()]);
-    match figment.find_value("upstream") {
-        Ok(Value::Array(_, streams)) => {
-            let name_of = |stream: &Value| Some(stream.find_ref("name")?.as_str()?.to_owned());
-            names.extend(streams.iter().filter_map(name_of));
-        }
+    let configured = match figment.find_value("upstream") {
+        Ok(Value::Array(_, streams)) => streams,
         // Not a list: adding to it would hide the error.
         Ok(_) => return figment,
-        Err(_) => {}
-    }
+        Err(_) => Vec::new(),
+    };
+    let name_of = |stream: &Value| Some(stream.find_ref("name")?.as_str()?.to_owned());
+    let mut names = BTreeSet::from([SYNC_NAME.to_owned()]);
+    names.extend(configured.iter().filter_map(name_of));
+
     // Topics of topics.default that are not joined are reported there, and only once.
     let joined = texts(&figment, "topics.join");
     let default = figment.find_value("topics.default");
     let default = default.as_ref().ok().and_then(Value::as_array).unwrap_or_default();
     let topics = default.iter().filter_map(Value::as_str);
     let topics: Vec<&str> = topics.filter(|topic| joined.contains(*topic)).collect();
+
     for url in urls {
-        let name = free_name(url, &names);
-        names.insert(name.clone());
-        let stream = Dict::from([
-            ("name".to_owned(), name.into()),
-            ("urls".to_owned(), vec![url.as_str()].into()),
+        let mut stream = Dict::from([
+            ("urls".to_owned(), vec![input::with_scheme(url)].into()),
             ("direction".to_owned(), "down".into()),
             ("topics".to_owned(), topics.clone().into()),
         ]);
+
+        // The configuration of a backup has the streams of the flags, and the new machine may use these flags too.
+        let is_same = |other: &Dict| other.iter().filter(|(key, _)| *key != "name").eq(&stream);
+        if configured.iter().filter_map(Value::as_dict).any(is_same) {
+            continue;
+        }
+
+        let name = free_name(url, &names);
+        names.insert(name.clone());
+        stream.insert("name".to_owned(), name.into());
         let tree = Dict::from([("upstream".to_owned(), vec![Value::from(stream)].into())]);
         figment = figment.admerge(Layer::new(FLAG, "--upstream", tree));
     }

@@ -49,8 +49,9 @@ use crate::{
 pub use differences::needing_restart;
 pub use edit::ConfigFile;
 pub use errors::{ConfigError, ConfigErrors, Problem};
-pub use keys::form_of;
+pub use keys::definition_of;
 pub use last_start::is_same_file;
+pub(crate) use last_start::last_flags;
 pub use log::{LogConfig, LogFormat};
 pub use provenance::{Provenance, SetBy};
 pub use show::show;

@@ -364,7 +364,9 @@ async fn visited_topics_are_joined_and_left_again() {
     crate::sharing::assert_not_joined(&gateway, "cats", "https://evil.example").await;
     let proxied = [("X-Forwarded-For", "203.0.113.7")];
     assert_eq!(refused_upgrade(&url("cats"), &proxied).await, 404);
-    assert_eq!(refused_upgrade(&url("ngw1cats"), &[]).await, 404);
+    for odd_name in ["ngw1cats", "invite.txt"] {
+        assert_eq!(refused_upgrade(&url(odd_name), &[]).await, 404);
+    }
     assert_eq!(topics(&gateway).await, ["town"]);
 
     let mut visitor = RawClient::connect(&url("cats")).await;

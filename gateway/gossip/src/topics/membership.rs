@@ -15,7 +15,7 @@ use nostr_gateway_pipeline::{
     TopicStore, VisitHandler, VisitPolicy, joined_topics::MAX_TOPICS,
 };
 use nostr_gateway_protocol::{
-    TopicName,
+    TopicName, input,
     private::{epochs::Refusal, invite::is_meant_as_invite},
 };
 use nostr_gateway_sys::{clock::unix_now, tasks};
@@ -59,6 +59,8 @@ pub enum TopicError {
     BadLink,
     #[error("this is an invite, not the name of a topic")]
     Invite,
+    #[error("{0}; if it really is a topic's name, use `nostr-gateway topic join --force`")]
+    OddName(String),
     #[error(
         "the limit of visited topics is reached (topics.join_on_visit); unused ones are left \
          automatically"
@@ -460,6 +462,8 @@ impl Membership {
         if self.registry.get(name).is_some() {
             return Ok(());
         }
+        input::new_topic_name(name).map_err(TopicError::OddName)?;
+
         let _asking = self.asking.lock().await;
         if self.visited() >= self.visits.max {
             return Err(TopicError::TooManyVisits);

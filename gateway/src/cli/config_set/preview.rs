@@ -10,7 +10,8 @@ use crate::{
         preview::{EventCount, Preview},
     },
     config::{self, Config, Loaded},
-    pipeline::{budget::Pool, config::SharedAuthors, settings::Form},
+    gossip::TopicStatus,
+    pipeline::{budget::Pool, settings::Form},
     protocol::PublicKey,
     secrets::config::StoreChoice,
     store::{EventSummary, RetentionForecast},
@@ -20,16 +21,26 @@ use crate::{
 const RETENTION_KEYS: [&str; 4] =
     ["storage.max_bytes", "storage.search", "relay.owners", "access.pubkeys"];
 
-pub(super) fn of_change(key: &str, before: &Config, after: &Loaded) -> Preview {
+/// `topics` are those that the gateway has joined.
+pub(super) fn of_change(
+    key: &str,
+    before: &Config,
+    after: &Loaded,
+    topics: &[TopicStatus],
+) -> Preview {
     let value_in =
         |config: &Config| key.split('.').fold(json!(config), |tree, name| tree[name].clone());
-    let (old, new, form) = (value_in(before), value_in(&after.config), config::form_of(key));
+    let (old, new, form) = (
+        value_in(before),
+        value_in(&after.config),
+        config::definition_of(key).map(|definition| &definition.form),
+    );
 
     let mut preview = Preview::default();
     if old != new {
         preview.notes.extend(dropped_entries(&old, &new, form));
-        preview.notes.extend(new_audiences(before, &after.config));
-        preview.notes.extend(effect_of(key, before, &after.config));
+        preview.notes.extend(new_audiences(before, &after.config, topics));
+        preview.notes.extend(effect_of(key, before, &after.config).or_else(|| meaning_of(key)));
         preview.notes.extend(over_budget(key, new.as_u64(), after));
     }
     if RETENTION_KEYS.contains(&key) {
@@ -48,7 +59,7 @@ pub(super) fn of_change(key: &str, before: &Config, after: &Loaded) -> Preview {
         (Some(Form::Amount(unit, ..)), Some(number @ 1..)) => {
             format!("sets {key} to {}", unit.text(number))
         }
-        _ if preview.notes.is_empty() && preview.events.is_none() => String::new(),
+        _ if old == new && preview.events.is_none() => String::new(),
         _ => format!("changes {key}"),
     };
     if preview.events.is_some() {
@@ -70,10 +81,16 @@ fn dropped_entries(old: &Value, new: &Value, form: Option<&Form>) -> Option<Stri
     (!dropped.is_empty()).then(|| format!("no longer in the list: {}", joined(dropped)))
 }
 
-fn new_audiences(before: &Config, after: &Config) -> Vec<String> {
+fn new_audiences(before: &Config, after: &Config, topics: &[TopicStatus]) -> Vec<String> {
     let (old, new) = (&before.topics, &after.topics);
     let mut notes = Vec::new();
     for topic in &new.join {
+        if topics.iter().any(|joined| joined.private && joined.name == *topic) {
+            notes.push(format!(
+                "{topic} is a private topic here, and stays so; its entry has no effect"
+            ));
+            continue;
+        }
         if !old.join.contains(topic) {
             notes.push(format!("it lists {topic} as a public topic, which anyone can read"));
         }
@@ -84,14 +101,19 @@ fn new_audiences(before: &Config, after: &Config) -> Vec<String> {
     notes
 }
 
+/// The manual's text. Many settings can open something to others, and a list of these would fall behind.
+fn meaning_of(key: &str) -> Option<String> {
+    let definition = config::definition_of(key)?;
+    match definition.form {
+        // The action says how it was read.
+        Form::Amount(..) => None,
+        _ => Some(definition.doc.concat().trim().to_owned()),
+    }
+}
+
+/// What the change does that the manual's text does not make plain.
 fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
     let text = match key {
-        "topics.from" if after.topics.from == SharedAuthors::All => {
-            "copies, old events and those of groups that clients send here go to the topics, too"
-        }
-        "outbox.enabled" if after.outbox.enabled => {
-            "what owners publish here also goes to their relays, and to those of the people they mention"
-        }
         "relay.pubkey" if !after.relay.pubkey.is_empty() => {
             "every client can read this value; a secret key in hex digits looks like a public one, so prefer npub1…"
         }
@@ -103,9 +125,6 @@ fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
         }
         "files.others_bytes" if after.files.others_bytes < before.files.others_bytes => {
             "the next start evicts the files of other members beyond that; 0 keeps none"
-        }
-        "budget.include_existing" if after.budget.include_existing => {
-            "the next start may evict what peers delivered to version 0.1.0"
         }
         _ => return None,
     };

@@ -113,7 +113,10 @@ impl UpstreamAdd {
             (Some(filter), None) if self.direction.is_up() => {
                 events::unlimited_selection(Some(filter))
             }
-            (Some(filter), None) | (None, Some(filter)) => events::filter(filter),
+            (Some(filter), None) | (None, Some(filter)) => {
+                input::check_no_null(filter).map_err(CommandError::invalid)?;
+                events::filter(filter)
+            }
             (None, None) => Ok(Filter::default()),
         }
     }
@@ -149,6 +152,7 @@ impl UpstreamAdd {
                 same.name
             )));
         }
+
         let name = self.name.clone().map_or_else(|| file.free_stream_name(&url), Ok)?;
         let mut joined = Vec::new();
         for topic in &self.topics {
@@ -156,6 +160,7 @@ impl UpstreamAdd {
                 joined.push(topic.clone());
             }
         }
+
         let mut keys = if self.follow.is_empty() {
             vec![("urls", json!([url]))]
         } else {
@@ -176,16 +181,23 @@ impl UpstreamAdd {
                 escaped(problem)
             )));
         }
+
         let streams = file.load()?.config.upstream;
         let added = streams.iter().find(|stream| stream.name == name);
         let mut warnings = Vec::from_iter(added.and_then(stream_warning));
         let has_public_topic = self.topics.iter().any(|topic| !private.contains(topic));
         warnings.extend(added.into_iter().flat_map(|stream| omissions(stream, has_public_topic)));
+        for topic in file.default_topics().iter().filter(|topic| joined.contains(topic)) {
+            warnings.push(format!(
+                "what clients publish goes to the public topic {topic}, now also after a start without --topic"
+            ));
+        }
         warnings.extend(earlier.inherited_by(&name, self.direction));
         if let Some(why) = relay.refusal.as_deref().filter(|_| self.direction.is_down()) {
             let advice = if self.auth { "" } else { "; it may need --auth" };
             warnings.push(format!("the relay refused a request: {}{advice}", escaped(why)));
         }
+
         file.save()?;
         Ok(StreamAdded { name, file: file.path().to_owned(), joined, relay, warnings, running })
     }

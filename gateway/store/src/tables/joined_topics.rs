@@ -1,5 +1,7 @@
 //! The tables of joined topics.
 
+use std::path::Path;
+
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     JoinSource, PeerId, SavedPrivateTopic, SavedTopic, StoreError, TopicStore,
@@ -7,11 +9,28 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::TopicName;
 
 use super::{SmallTables, number, read_failed, unconfirmed_events};
+use crate::{open, query};
 
 /// Name, how and when it was joined, whether it is private.
 type Row = (String, String, i64, bool);
 /// Name, when it was joined, state, peers, when members were seen, whether it was left, details.
 type PrivateRow = (String, i64, Vec<u8>, String, Vec<u8>, bool, String);
+
+/// Whether the gateway of this data directory has joined a topic by a command, or ever had an event in it. Changes
+/// nothing. Blocks.
+///
+/// # Errors
+/// When the database cannot be read.
+pub fn knows_topic(data_dir: &Path, name: &TopicName) -> Result<bool, StoreError> {
+    let database = data_dir.join("gateway.db");
+    if !database.exists() {
+        return Ok(false);
+    }
+
+    let connection = open::reader(&database)?;
+    let mut joined = connection.prepare("SELECT 1 FROM joined_topics WHERE name = ?1")?;
+    Ok(joined.exists([name.as_str()])? || query::topic_number(&connection, name)?.is_some())
+}
 
 /// The tables `joined_topics` and `private_topics` of `gateway.db`.
 pub struct JoinedTable(pub(super) SmallTables);

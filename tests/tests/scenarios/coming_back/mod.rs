@@ -5,5 +5,7 @@ mod keyring;
 mod late_addresses;
 mod lost_files;
 mod moving;
+mod restored_rights;
 mod shared_config;
+mod start_flags;
 mod support;

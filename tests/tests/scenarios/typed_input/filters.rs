@@ -71,15 +71,39 @@ async fn delete_export_and_sync_accept_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scan_refuses_a_search_that_it_would_partly_ignore() {
+async fn scan_ignores_no_part_of_a_search() {
     let gateway = with_notes().await;
 
     // NIP-50 tells relays to ignore extensions in the searches of clients.
     let mut client = RawClient::connect(&gateway.url()).await;
     assert_eq!(client.stored_ids(&[json!({ "search": "apple language:en" })]).await.len(), 1);
 
+    // The matches lie behind more than one page of other events.
+    let keys = Keys::generate();
+    let address = "bc1qar0srrr7xfkvy5l643lydnw9re59gtzzwf5mdq";
+    let older = (0..1_200).map(|n| {
+        let text = if n % 590 == 589 { format!("{n} {address}") } else { n.to_string() };
+        events::event(&keys, 1, &text, &[], events::now() - 60 - n / 7)
+    });
+    write_events(&gateway, "older.jsonl", &Vec::from_iter(older));
+    stdout(&gateway, "import older.jsonl --topic town").await;
+
     let mut table = Table::default();
-    for search in PARTLY_IGNORED {
+    for (filter, count) in [
+        (json!({ "search": "bitcoin:bc1qexample" }), 1),
+        (json!({ "search": "apple language:en" }), 0),
+        (json!({ "search": address }), 2),
+        (json!({ "search": address, "limit": 1 }), 1),
+        (json!({ "search": address, "kinds": [7] }), 0),
+    ] {
+        let line = format!("scan '{filter}'");
+        let found = contents(&gateway, &line).await;
+        table.equal(&line, found.len(), count);
+        table.check(&line, found.iter().all(|text| text.contains("bc1q")), "only matches", &found);
+        table.equal(&line, stdout(&gateway, &format!("{line} --count")).await, count.to_string());
+    }
+
+    for search in ["", " ", &"apple ".repeat(1_000)] {
         for command in ["scan", "scan --count"] {
             let line = format!("{command} '{}'", json!({ "search": search }));
             table.exits(&line, &run(&gateway, &line).await, 2, &[]);
@@ -141,6 +165,21 @@ async fn a_route_with_a_search_selects_only_events_with_its_words() {
         }
         let routed = contents(&gateway, &export).await;
         table.check(search, routed == expected, &format!("{expected:?}"), &routed);
+    }
+    table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_stream_refuses_a_condition_without_a_value() {
+    let gateway = builder().start().await;
+    let relay = ScriptedRelay::start(Script::default()).await;
+
+    let mut table = Table::default();
+    for direction in ["down", "up"] {
+        let filter = json!({ "since": null });
+        let line =
+            format!("upstream add {} --direction {direction} --filter {filter}", relay.url());
+        table.exits(&line, &run(&gateway, &line).await, 2, &["since is null"]);
     }
     table.finish();
 }

@@ -1,6 +1,6 @@
 //! Tests the preview of commands that destroy or publish: on the command line, the control socket and the page.
 
-use std::{fs, net::UdpSocket};
+use std::{fs, net::UdpSocket, time::Duration};
 
 use nostr_gateway_tests::{
     Gateway, RawClient, ScriptedRelay, events, http, poll_until,
@@ -16,6 +16,9 @@ use tokio::{
 use super::{
     TIMEOUT, Table, builder, contents, publish, run, stdout, wait_for_problem, write_events,
 };
+
+/// Only the passing of time shows that a round does not come.
+const PAST_FIRST_RETENTION_ROUND: Duration = Duration::from_secs(6);
 
 /// The events that a command touches: all, those of owners, and private ones.
 type Counts = [u64; 3];
@@ -246,7 +249,9 @@ async fn the_preview_of_a_size_limit_estimates_the_removed_events() {
     publish(&gateway, "town", &Vec::from_iter(notes)).await;
 
     // The notes take 4 MB.
-    for (limit, expected) in [(500_000_000, 0..=0), (2_000_000, 15..=39), (500, 0..=0)] {
+    for (limit, expected) in
+        [(500_000_000, 0..=0), (2_000_000, 15..=39), (350_000, 40..=40), (500, 0..=0)]
+    {
         let line = format!("config set storage.max_bytes {limit} --dry-run --json");
         let preview = run(&gateway, &line).await.json();
         let count = preview["events"]["count"].as_u64().unwrap_or(0);
@@ -349,9 +354,73 @@ async fn a_dry_run_on_a_stopped_gateway_applies_no_retention() {
     let writer = fs::File::options().read(true).write(true).open(&pipe).unwrap();
     let mut import = limited.spawn_command(&["import", "--dry-run", pipe.to_str().unwrap()]);
     import.stderr_line(TIMEOUT, |line| line.contains("using the files")).await;
-    tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+    tokio::time::sleep(PAST_FIRST_RETENTION_ROUND).await;
     drop(writer);
 
     assert!(import.exit(TIMEOUT).await.success());
     assert_eq!(contents(&gateway, "export").await.len(), 2);
+
+    // A sync waits as long for a relay that does not answer.
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("ws://{}", silent.local_addr().unwrap());
+    let mut sync = limited.spawn_command(&["sync", &url, "--dry-run", "--auth"]);
+    let connection = tokio::time::timeout(TIMEOUT, silent.accept()).await.unwrap().unwrap();
+    tokio::time::sleep(PAST_FIRST_RETENTION_ROUND).await;
+    drop((connection, silent));
+
+    sync.exit(TIMEOUT).await;
+    assert_eq!(contents(&gateway, "export").await.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_opens_something_is_not_called_harmless() {
+    let gateway = with_notes(&Keys::generate()).await;
+    let relay = ScriptedRelay::start(Script::default()).await;
+    let bring = format!("owner bring {} {}", Keys::generate().public_key(), relay.url());
+
+    let mut table = Table::default();
+    for (line, said) in [
+        ("config set relay.trusted_origins https://client.example", "read all private topics"),
+        ("config set topics.tagged_also_default true", "to the default topics"),
+        ("config set topics.listed town", "other gateways see"),
+        ("config set access.open_drafts true", "read all drafts"),
+        ("config set topics.join town,den", "den is a private topic"),
+        (&bring, "becomes an owner"),
+        (&format!("{bring} --topic den"), "count as public"),
+    ] {
+        let text = stdout(&gateway, &format!("{line} --dry-run")).await;
+        table.contains(line, &text, &[said]);
+        table.check(line, !text.contains("anyone can read"), "no public topic", &text);
+    }
+    table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_preview_of_a_setting_has_the_typed_value_beside_a_variable() {
+    let gateway = builder().env("NOSTR_GATEWAY_STORAGE__MAX_BYTES", "5GB").start().await;
+    publish(&gateway, "town", &[events::note(&Keys::generate(), &"x ".repeat(100_000))]).await;
+
+    let line = "config set storage.max_bytes 300kB --dry-run";
+    let mut table = Table::default();
+    table.contains(
+        line,
+        &stdout(&gateway, line).await,
+        &["300.0 kB", "1 event", "NOSTR_GATEWAY_STORAGE__MAX_BYTES"],
+    );
+    table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_stream_counts_the_deletions_that_it_sends() {
+    let author = Keys::generate();
+    let gateway = with_notes(&author).await;
+    let relay = ScriptedRelay::start(Script::default()).await;
+    let deletion = events::event(&author, 5, "", &[&["e", &"ab".repeat(32)]], events::now());
+    publish(&gateway, "town", &[deletion]).await;
+
+    let add =
+        format!("upstream add {} --name news --direction up --kinds 1 --history all", relay.url());
+    check_previews(&gateway, &[(&add, Some([4, 0, 0]))]).await;
+    let has_sent_all = async || (gateway.stream("news").await["sent"] == 4).then_some(());
+    poll_until("the stream sends as many", TIMEOUT, has_sent_all).await;
 }

@@ -1,0 +1,65 @@
+//! Checks the names of new topics where that needs the files of the command's user: the working directory, and the
+//! data of a gateway that has not started yet.
+
+use std::{fs, path::Path};
+
+use crate::{
+    config::{self, Flags, Loaded, Sources},
+    permissions,
+    protocol::{TopicName, input, private::invite::is_meant_as_invite},
+    secrets, store, text_encoding,
+};
+
+/// Of a file or standard input with an invite.
+pub(super) const MAX_INPUT_BYTES: u64 = 64 * 1024;
+
+/// Refuses the name of a file that has a link or an invite.
+pub(super) fn check_no_invite_file(name: &str) -> Result<(), String> {
+    if !fs::metadata(name).is_ok_and(|found| found.is_file() && found.len() <= MAX_INPUT_BYTES) {
+        return Ok(());
+    }
+
+    let text = fs::read(name).ok().and_then(|bytes| text_encoding::decode(&bytes));
+    if text.is_some_and(|text| text.split_whitespace().any(is_meant_as_invite)) {
+        return Err(format!(
+            "this is a file with a link or an invite; to use it: nostr-gateway topic join - < {}",
+            permissions::quoted(Path::new(name))
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a `--topic` of `run` that is new here, and was probably not meant as a name.
+pub(super) fn check_flags(sources: &Sources, loaded: &Loaded) -> Result<(), String> {
+    for name in sources.flags.topics.iter().flat_map(|text| TopicName::new(text)) {
+        let checked = check_no_invite_file(name.as_str()).and(input::new_topic_name(&name));
+        if let Err(why) = checked
+            && !is_known(&name, sources, loaded)
+        {
+            return Err(format!(
+                "--topic: {why}. If it really is a topic's name, put it into topics.join, or join it once with \
+                 `topic join --force`"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the name is configured, or this gateway may have used it before.
+fn is_known(name: &TopicName, sources: &Sources, Loaded { config, data_dir, .. }: &Loaded) -> bool {
+    let without_flags = Sources { flags: Flags::default(), ..sources.clone() };
+    let is_configured = config::one::<Vec<TopicName>>(&without_flags, "topics.join").contains(name);
+
+    let was_flag = match config::last_flags(data_dir) {
+        Some(flags) => {
+            flags.topics.iter().flat_map(|text| TopicName::new(text)).any(|last| last == *name)
+        }
+        // Earlier releases recorded no flags, but their first start has created secrets.
+        None => secrets::watched_files(&config.secrets, data_dir)
+            .iter()
+            .any(|file| file.starts_with(data_dir) && file.exists()),
+    };
+
+    // The start itself reports a database that cannot be read.
+    is_configured || was_flag || store::knows_topic(data_dir, name).unwrap_or(true)
+}

@@ -136,7 +136,8 @@ impl Piece<'_> {
         let continues_word = |c: char| c.is_lowercase() || c.is_numeric();
         !wanted.is_empty()
             && text.match_indices(&wanted).any(|(at, _)| {
-                let (before, after) = (&text[..at], &text[at + wanted.len()..]);
+                let before = &text[..at];
+                let after = &text[at + wanted.len()..];
                 !before.ends_with(continues_word)
                     && (prefix.is_some() || !after.starts_with(continues_word))
             })

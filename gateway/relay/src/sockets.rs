@@ -124,7 +124,9 @@ impl RelaySockets {
             all.add(setting, address, only_v6, bound)?;
         }
 
-        if let Some(address) = all.addresses.first().filter(|_| has_ipv6_loopback(wanted)) {
+        if has_ipv6_loopback(wanted)
+            && let Some(address) = all.addresses.first()
+        {
             let address = ipv6_loopback(address);
             match handover.listener(address, || listen(address, true)) {
                 Ok(socket) => all.loopback = Some(socket),

@@ -325,7 +325,8 @@ async fn apply_rules(
     let saved = tasks::blocking(move || fingerprint.save()).await;
     saved.context("cannot save the fingerprint of the rules")??;
 
-    let (chain, hidden) = (plugins.clone(), store.clone());
+    let chain = plugins.clone();
+    let hidden = store.clone();
     let started = tasks::blocking(move || chain.start_hiding(hidden)).await;
     started.flatten().context("cannot start the plugins")?;
     let saved = store.set_limits_fingerprint(limits_fingerprint(config)).await;

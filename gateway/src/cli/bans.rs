@@ -82,7 +82,7 @@ impl TargetArgs {
             let peer = Some(digits.ok_or_else(|| Failure::usage(why))?.to_string());
             return Ok(Rule { peer, ..empty });
         }
-        let key = input::public_key(&target).ok().filter(|_| !is_event);
+        let key = if is_event { None } else { input::public_key(&target).ok() };
         if is_key && key.is_none() {
             return Err(Failure::usage("not a key; write npub1… or 64 hex digits"));
         }

@@ -32,7 +32,8 @@ pub struct BringArgs {
 
 pub(super) fn run(args: BringArgs, global: &GlobalArgs) -> Outcome {
     let BringArgs { owner: Previewed { command: add, flags }, relays, topic } = args;
-    let (running, output) = (Session::open_for::<OwnerAdd>(global)?, flags.output);
+    let running = Session::open_for::<OwnerAdd>(global)?;
+    let output = flags.output;
     if !flags
         .ask(&running, &OwnerBring { key: add.key, relays: relays.clone(), topic: topic.clone() })?
     {

@@ -28,7 +28,8 @@ impl ConfigEditor {
         let editor = Self::find(global)?;
         let data_dir = &editor.session.data_dir;
 
-        let (file, last) = (editor.sources.path(), editor.as_it_ran().path());
+        let file = editor.sources.path();
+        let last = editor.as_it_ran().path();
         if let Some(last) = last.filter(|last| Some(last) != file.as_ref()) {
             eprintln!(
                 "warning: this gateway last ran with {}; to change that file, use --config",

@@ -48,8 +48,10 @@ const GUESSES: &[(&str, &str)] = &[
 
 /// The answer, if the error is about such a guess.
 pub(super) fn answer(error: &clap::Error) -> Option<String> {
-    let is_unknown = error.kind() == ErrorKind::InvalidSubcommand;
-    let typed = error.get(ContextKind::InvalidSubcommand).filter(|_| is_unknown)?.to_string();
+    if error.kind() != ErrorKind::InvalidSubcommand {
+        return None;
+    }
+    let typed = error.get(ContextKind::InvalidSubcommand)?.to_string();
     let (_, advice) = GUESSES.iter().find(|(guess, _)| *guess == typed)?;
 
     // `upstream stop` means something else.

@@ -192,7 +192,8 @@ pub(super) fn run(command: PluginCommand, global: &GlobalArgs) -> Outcome {
         }
         PluginCommand::Config(args) => return settings::run(&args, &dirs()?),
         PluginCommand::Remove { plugin, keep_data, dry_run } => {
-            let (dirs, flags) = (dirs()?, PreviewFlags { dry_run, output: plugin.output });
+            let dirs = dirs()?;
+            let flags = PreviewFlags { dry_run, output: plugin.output };
             if !flags.announce(&dirs.preview_of_removal(&plugin.id, keep_data))? {
                 return Ok(());
             }

@@ -93,7 +93,9 @@ pub(super) fn request(
 
 /// Prints a preview to standard error, so that the data on standard output stays as it is.
 pub(super) fn mention(preview: &Preview, output: Output) {
-    if let Some(text) = text(preview).filter(|_| !output.json) {
+    if !output.json
+        && let Some(text) = text(preview)
+    {
         eprint!("{text}");
     }
 }

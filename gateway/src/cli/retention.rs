@@ -35,7 +35,8 @@ pub struct RetentionArgs {
 }
 
 pub(super) fn run(args: &RetentionArgs, global: &GlobalArgs) -> Outcome {
-    let (loaded, now) = (global.load_stopped()?, unix_now());
+    let loaded = global.load_stopped()?;
+    let now = unix_now();
     let forecast = forecast(&loaded, now).map_err(Failure::other)?;
     let file = loaded.file.map_or("the defaults".to_owned(), |file| file.display().to_string());
     eprintln!("using the limits of {file} and the environment, on {}", loaded.data_dir.display());

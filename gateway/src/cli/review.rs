@@ -69,7 +69,8 @@ fn describe(HeldEvent { event, reason, topics, .. }: &HeldEvent) -> String {
 }
 
 fn decide(Ids { ids, flags }: Ids, approve: bool, global: &GlobalArgs) -> Outcome {
-    let (session, mut outcome) = (flags.open_for::<ReviewDecide>(global)?, Ok(()));
+    let session = flags.open_for::<ReviewDecide>(global)?;
+    let mut outcome = Ok(());
     for id in ids {
         let command = ReviewDecide { id, approve };
         if !flags.ask(&session, &command)? {

@@ -84,7 +84,8 @@ async fn serve(
         tracing::warn!("{warning}");
     }
 
-    let (started_with, path) = (sources.clone(), data_dir.path().to_owned());
+    let started_with = sources.clone();
+    let path = data_dir.path().to_owned();
     let mut stop = StopSignal::new()?;
     let mut app = tokio::select! {
         app = App::start(loaded.config, sources, data_dir, after_restore, &mut handover) => app?,

@@ -27,7 +27,9 @@ impl Gateway {
     /// Counts them, and makes a running gateway fetch them again.
     pub(super) async fn lost_files(&self) -> u64 {
         let lost = count(&self.data_dir, &self.files_config).await;
-        if let Some(running) = self.running.as_ref().filter(|_| lost > 0) {
+        if lost > 0
+            && let Some(running) = &self.running
+        {
             // The list of problems reports a failure.
             drop(running.files.settle_all().await);
         }

@@ -154,7 +154,8 @@ impl Command for Ban {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (moderator, (_, reason)) = (gateway.moderator()?, self.0.check()?);
+        let moderator = gateway.moderator()?;
+        let (_, reason) = self.0.check()?;
         let target = self.target(gateway).await?;
         if gateway.gossip().is_ok_and(|gossip| target == RuleTarget::Peer(gossip.endpoint_id())) {
             return Err(CommandError::refused("that is this gateway's own endpoint id"));

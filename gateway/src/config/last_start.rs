@@ -116,8 +116,12 @@ impl Sources {
         candidates.extend(self.standard_data_dir.clone());
 
         let others = self.others_among(candidates, data_dir);
+        if others.is_empty() {
+            return None;
+        }
+
         let others = Vec::from_iter(others.iter().map(|other| other.display().to_string()));
-        let file = self.path().filter(|_| !others.is_empty())?;
+        let file = self.path()?;
         Some(format!(
             "another gateway uses the configuration file {} too, the one in {}; each change applies to both, unless \
              you give one its own file with --config",
@@ -132,7 +136,8 @@ impl Sources {
             let file = match LastStart::read(other) {
                 Some(start) => start.file,
                 // Earlier releases recorded nothing.
-                None => self.standard_file.clone().filter(|_| other.join("gateway.db").exists()),
+                None if other.join("gateway.db").exists() => self.standard_file.clone(),
+                None => None,
             };
             file.zip(self.path()).is_some_and(|(file, own)| is_same_file(&file, &own))
         };

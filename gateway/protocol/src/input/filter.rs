@@ -93,7 +93,8 @@ impl<'de> Visitor<'de> for RepeatedName {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let (mut names, mut repeated) = (BTreeSet::new(), None);
+        let mut names = BTreeSet::new();
+        let mut repeated = None;
         while let Some((name, IgnoredAny)) = map.next_entry::<String, _>()? {
             repeated = repeated.or(names.replace(name));
         }

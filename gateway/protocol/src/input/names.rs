@@ -38,9 +38,13 @@ pub fn relay_url(text: &str) -> Result<String, String> {
 
 /// Adds `wss://` to a relay's host, or `ws://` if it can have no public certificate. Other texts stay.
 pub fn with_scheme(text: &str) -> String {
-    let url = Url::parse(&format!("wss://{}", text.trim())).ok();
     let is_bare = !text.contains(":/") && !text.starts_with(['.', '/']) && !is_file_name(text);
-    let is_public = match url.as_ref().filter(|_| is_bare).and_then(Url::host) {
+    if !is_bare {
+        return text.to_owned();
+    }
+
+    let url = Url::parse(&format!("wss://{}", text.trim())).ok();
+    let is_public = match url.as_ref().and_then(Url::host) {
         Some(Host::Domain("localhost")) => false,
         Some(Host::Domain(name)) if name.contains('.') => !is_onion(name),
         // A single number would be an address, too.

@@ -22,7 +22,8 @@ use crate::{
 
 /// Returns what was done, for the user. The data is restored, even if this fails.
 pub(super) fn restore(editor: &ConfigEditor, command: &Restore, restored: &Restored) -> String {
-    let (sources, data_dir) = (editor.as_it_ran(), &editor.session.data_dir);
+    let sources = editor.as_it_ran();
+    let data_dir = &editor.session.data_dir;
     let mut text = String::new();
 
     if let Some(folder) = &restored.configuration {
@@ -50,7 +51,8 @@ fn place(copy: &Path, editor: &ConfigEditor, command: &Restore) -> anyhow::Resul
         !command.new_identity,
         "a second gateway would repeat the streams of the first"
     );
-    let (sources, data_dir) = (editor.as_it_ran(), &editor.session.data_dir);
+    let sources = editor.as_it_ran();
+    let data_dir = &editor.session.data_dir;
     if editor.session.runtime().block_on(configuration::place(copy, &sources, data_dir))?
         == Placed::Same
     {

@@ -82,7 +82,8 @@ fn dropped_entries(old: &Value, new: &Value, form: Option<&Form>) -> Option<Stri
 }
 
 fn new_audiences(before: &Config, after: &Config, topics: &[TopicStatus]) -> Vec<String> {
-    let (old, new) = (&before.topics, &after.topics);
+    let old = &before.topics;
+    let new = &after.topics;
     let mut notes = Vec::new();
     for topic in &new.join {
         if topics.iter().any(|joined| joined.private && joined.name == *topic) {

@@ -37,15 +37,14 @@ pub fn others(data_dir: &Path, with_key: bool) -> Result<Vec<BackupFile>, Backup
 pub fn copy_of(data_dir: &Path, path: &Path, name: &Path) -> io::Result<Vec<BackupFile>> {
     let mut files = Vec::new();
     if path.is_dir() {
-        // A backup has only files, and an empty folder must come back too.
-        let name_of_marker =
-            name.join(".folder").to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
         collect(data_dir, path, name, MAX_DEPTH, &mut files, &mut 0)?;
-        files.extend(files.is_empty().then(|| BackupFile {
-            name: name_of_marker,
-            mode: 0o600,
-            content: Vec::new(),
-        }));
+
+        // A backup has only files, and an empty folder must come back too.
+        if files.is_empty() {
+            let name =
+                name.join(".folder").to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
+            files.push(BackupFile { name, mode: 0o600, content: Vec::new() });
+        }
     } else if path.is_file() {
         files.extend(read(data_dir, path, &name.to_string_lossy())?);
     }

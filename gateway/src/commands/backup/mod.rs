@@ -103,7 +103,8 @@ impl Command for Backup {
     type Reply = Written;
 
     async fn run(&self, gateway: &Context) -> Result<Written, CommandError> {
-        let (steps, data_dir) = (gateway.begin(self), gateway.data_dir.clone());
+        let steps = gateway.begin(self);
+        let data_dir = gateway.data_dir.clone();
         let Self { file, with_key, sources } = self.clone();
         let lost_files = gateway.lost_files().await;
 
@@ -163,7 +164,7 @@ impl Command for Backup {
             topic_files: copied.topic_files,
             damaged_files: copied.damaged_files,
             secrets,
-            secrets_fault: secrets_fault.filter(|_| !added.has_exported_secrets),
+            secrets_fault: if added.has_exported_secrets { None } else { secrets_fault },
             has_configuration,
             left_out: added.left_out,
             lost_files,

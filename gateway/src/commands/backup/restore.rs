@@ -80,8 +80,10 @@ impl Command for Restore {
         let permit = running.restores.permit();
         let permit =
             permit.ok_or_else(|| CommandError::refused("another restore is already running"))?;
-        let (steps, data_dir) = (gateway.begin(self), gateway.data_dir.clone());
-        let (file, options) = (self.file.clone(), self.options());
+        let steps = gateway.begin(self);
+        let data_dir = gateway.data_dir.clone();
+        let file = self.file.clone();
+        let options = self.options();
         let prepare = move || {
             let progress = |bytes, of| steps.offer(Copied { bytes, of });
             (prepare_for_restart(&data_dir, &file, options, &config.secrets, progress), permit)

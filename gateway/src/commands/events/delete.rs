@@ -55,7 +55,8 @@ impl Delete {
 
 impl Irreversible for Delete {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
-        let (filter, topic) = (selection(&self.filter)?, self.topic.as_ref());
+        let filter = selection(&self.filter)?;
+        let topic = self.topic.as_ref();
         require_topic(counter, &self.topic).await?;
         let mut action = format!("deletes for good {}", preview::selection(&filter));
         action.extend(topic.map(|topic| format!(", in the topic {topic}")));
@@ -66,7 +67,8 @@ impl Irreversible for Delete {
             return Ok(Preview::deleting(action, counter.stored(&ids).await?));
         }
 
-        let (spares_current, mut current) = (self.spares_current()?, 0);
+        let spares_current = self.spares_current()?;
+        let mut current = 0;
         let mut is_deleted = |event: &Event, _: &Placement| {
             let is_current = is_current(event, &counter.owners);
             current += u64::from(is_current);

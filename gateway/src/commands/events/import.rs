@@ -96,7 +96,8 @@ impl NotJoined {
 impl Import {
     /// Counts the lines that are events, without verifying them.
     pub async fn count(&self, counter: &Counter<'_>) -> Result<EventCount, CommandError> {
-        let (routing, marks) = (&counter.core()?.routing, Marks::load(counter, None).await?);
+        let routing = &counter.core()?.routing;
+        let marks = Marks::load(counter, None).await?;
         let mut all = EventCount::default();
         for line in self.events.lines().map(str::trim) {
             if let Ok(event) = Event::parse(line)
@@ -123,7 +124,8 @@ impl Command for Import {
 
     async fn run(&self, gateway: &Context) -> Result<Imported, CommandError> {
         self.topics.iter().flatten().try_for_each(|name| gateway.require_joined(name))?;
-        let (marks, owners) = (Marks::load(gateway, None).await?, gateway.owners().await?);
+        let marks = Marks::load(gateway, None).await?;
+        let owners = gateway.owners().await?;
         Ok(import(self, gateway.core()?, &marks, &owners).await)
     }
 

@@ -109,7 +109,8 @@ async fn waiting(
     filter_text: &str,
     topic: Option<&TopicName>,
 ) -> Result<Vec<PendingReview>, CommandError> {
-    let (filter, mut matches) = (filter(filter_text)?, Vec::new());
+    let filter = filter(filter_text)?;
+    let mut matches = Vec::new();
     for held in gateway.store.held_events().await? {
         let PendingReview { event, placement, .. } = &held;
         if filter.limit.is_none()

@@ -97,7 +97,8 @@ impl Command for Scan {
             return Ok(Scanned::Count(found + count));
         }
         // The total for a bar is counted only when there is a second page.
-        let (all, mut total) = (MatchPager::open(gateway, &self.filter, &self.topic).await?, None);
+        let all = MatchPager::open(gateway, &self.filter, &self.topic).await?;
+        let mut total = None;
         while let page @ [_, ..] = &matches.next().await?[..] {
             if !self.count && found > 0 && total.is_none() {
                 total = Some(all.exact_count().await?);

@@ -130,9 +130,11 @@ impl<'a> Counter<'a> {
 
     /// The events that a stream has yet to send to any of its relays, each of which is at its cursor.
     pub async fn unsent(&self, relays: &[(PublishSelection, PublishCursor)]) -> Counted {
-        let (head, now) = (*self.store.head().borrow(), unix_now());
+        let head = *self.store.head().borrow();
+        let now = unix_now();
         let mut after = relays.iter().map(|(_, cursor)| cursor.seq).min().unwrap_or(head);
-        let (mut all, mut seen) = (EventCount::default(), HashSet::new());
+        let mut all = EventCount::default();
+        let mut seen = HashSet::new();
 
         while after < head && !all.is_partial {
             let page = self.store.readable_log(after, head, EVENTS_PER_QUERY).await?;

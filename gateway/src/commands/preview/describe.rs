@@ -40,7 +40,9 @@ pub fn selection(filter: &Filter) -> String {
 fn any_of(values: impl ExactSizeIterator<Item = impl Display>) -> String {
     let more = values.len().saturating_sub(MAX_NAMED_VALUES);
     let mut named = Vec::from_iter(values.take(MAX_NAMED_VALUES).map(|value| value.to_string()));
-    named.extend((more > 0).then(|| format!("{more} more")));
+    if more > 0 {
+        named.push(format!("{more} more"));
+    }
     if named.is_empty() { "(none)".to_owned() } else { named.join(" or ") }
 }
 

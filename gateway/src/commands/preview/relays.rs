@@ -63,8 +63,9 @@ async fn sendable(
 
 impl Irreversible for RelaySync {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
-        let (relay, filter, topics) =
-            (relay_name(&self.url)?, self.selection()?, self.topic.as_slice());
+        let relay = relay_name(&self.url)?;
+        let filter = self.selection()?;
+        let topics = self.topic.as_slice();
         topics.iter().try_for_each(|topic| counter.require_joined(topic))?;
 
         let events = selection(&filter);
@@ -78,7 +79,8 @@ impl Irreversible for RelaySync {
                 .note_if(has_private(counter, topics), FETCHED_LISTS_STAY_PUBLIC));
         }
 
-        let (source, gets_local) = (source(counter, topics)?, filter.authors.is_some());
+        let source = source(counter, topics)?;
+        let gets_local = filter.authors.is_some();
         Ok(Preview::of(format!("sends to {relay} what it lacks of {events}, in {source}"))
             .events(sendable(counter, filter, self.topic.as_ref(), gets_local).await?)
             .note_if(
@@ -139,7 +141,8 @@ async fn continues_earlier_stream(
 
 impl Irreversible for UpstreamAdd {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
-        let (relay, filter) = (relay_name(&self.url)?, self.whole_filter()?);
+        let relay = relay_name(&self.url)?;
+        let filter = self.whole_filter()?;
         self.check_topics(counter).await?;
         let events = selection(&filter);
 
@@ -215,7 +218,8 @@ impl Irreversible for UpstreamResume {
             relays.push((selection, tables.publish_cursor(relay).await?.unwrap_or_else(first)));
         }
 
-        let (events, source) = (selection(&config.filter), source(counter, &config.topics)?);
+        let events = selection(&config.filter);
+        let source = source(counter, &config.topics)?;
         let action = format!(
             "sends what the stream {} has not sent yet of {events}, in {source}",
             self.name

@@ -286,7 +286,8 @@ impl<const ALLOW: bool> Command for SiteAccess<ALLOW> {
     type Reply = SiteChange;
 
     async fn run(&self, gateway: &Context) -> Result<SiteChange, CommandError> {
-        let (running, guest) = (gateway.running()?, input::public_key(&self.origin).ok());
+        let running = gateway.running()?;
+        let guest = input::public_key(&self.origin).ok();
         let mut changed = running.sites.change(self.name.clone(), &self.origin, ALLOW).await?;
         if ALLOW && guest.is_some() {
             let mut relay = running.relay_url.trim_end_matches('/').to_owned();

@@ -121,7 +121,8 @@ pub fn forecast_retention(
         }
     };
     let Total { events: stored_events, bytes: stored_bytes } = stored;
-    let (private, accounts) = (run.marked.borrow().private, accounts::all(&snapshot)?);
+    let private = run.marked.borrow().private;
+    let accounts = accounts::all(&snapshot)?;
     Ok(RetentionForecast { stored_events, stored_bytes, expired, rules, size, private, accounts })
 }
 

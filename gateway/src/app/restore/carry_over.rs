@@ -32,14 +32,19 @@ use secrets::Secrets;
 
 /// A file in a restored data directory, until [`carry_over`] is done. It names the folder with the previous data.
 const MARKER: &str = "restored";
+/// A folder that never exists.
+const NO_FOLDER: &str = "no-previous-data";
 
 /// Adds the marker to an unpacked backup. If an earlier restore is unfinished, copies that restore's marker, because
 /// the folder that it names has the newest data.
 pub(super) fn schedule(data_dir: &Path, unpacked: &Path, previous_folder: &str) -> io::Result<()> {
-    files::write(
-        &unpacked.join(MARKER),
-        &fs::read(data_dir.join(MARKER)).unwrap_or_else(|_| previous_folder.into()),
-    )
+    let folder = match fs::read_to_string(data_dir.join(MARKER)) {
+        Ok(earlier) if data_dir.join(&earlier).exists() => earlier,
+        // Its name is still free, so this restore could move the unfinished data there.
+        Ok(_) => NO_FOLDER.to_owned(),
+        Err(_) => previous_folder.to_owned(),
+    };
+    files::write(&unpacked.join(MARKER), folder.as_bytes())
 }
 
 /// Finishes a restore, if there was one. Returns the private topics that wait for a confirmation. It can be
@@ -173,5 +178,28 @@ impl Merge<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_data_of_an_unfinished_restore_never_counts_as_previous_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let unpacked = tempfile::tempdir().unwrap();
+        let previous_for = |aside: &str| {
+            schedule(dir.path(), unpacked.path(), aside).unwrap();
+            fs::read_to_string(unpacked.path().join(MARKER)).unwrap()
+        };
+        assert_eq!(previous_for("first"), "first");
+
+        // The first restore found no data, and the second has chosen the same name.
+        fs::write(dir.path().join(MARKER), "first").unwrap();
+        assert_eq!(previous_for("first"), NO_FOLDER);
+
+        fs::create_dir(dir.path().join("first")).unwrap();
+        assert_eq!(previous_for("second"), "first");
     }
 }

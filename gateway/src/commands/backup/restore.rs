@@ -74,7 +74,8 @@ impl Command for Restore {
         }
         let config = running.reload.config_after_restart().await.map_err(|errors| {
             CommandError::refused(format!(
-                "nothing was changed; the gateway could not restart: {errors}"
+                "nothing was changed; the gateway could not restart: {errors}\n\
+                 correct that, or stop the gateway before the restore"
             ))
         })?;
         let permit = running.restores.permit();

@@ -1,7 +1,8 @@
 //! A listening socket whose address may appear after the start, as those of Wi-Fi and VPNs do.
 
 use std::{
-    net::SocketAddr,
+    io::ErrorKind,
+    net::{SocketAddr, UdpSocket},
     sync::{Arc, OnceLock, Weak},
 };
 
@@ -33,6 +34,21 @@ impl LateSocket {
     }
 }
 
+/// Whether no interface of this machine has the address now.
+pub fn lacks_address(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+}
+
+/// Why a socket still waits.
+pub fn why_unbound(address: SocketAddr) -> &'static str {
+    if lacks_address(address) {
+        "this machine does not have that address"
+    } else {
+        "its port is not open yet; another program may use it"
+    }
+}
+
 /// Reports the addresses that were missing at the start, until they are bound. It does not keep their sockets open.
 #[derive(Clone, Default)]
 pub struct MissingAddresses(Vec<Weak<LateSocket>>);
@@ -61,9 +77,7 @@ impl ProblemSource for MissingAddresses {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
         let problems = self.sockets().map(|socket| {
             let LateSocket { setting, address, .. } = *socket;
-            let effect = format!(
-                "nothing is served at {address}, because this machine does not have that address yet"
-            );
+            let effect = format!("nothing is served at {address}, because {}", why_unbound(address));
             Problem::new(ProblemCode::AddressMissing, address.to_string(), effect).remedy(
                 format!("connect its network, or correct {setting} and restart; to see where that is set"),
                 "config show",

@@ -68,7 +68,7 @@ use nostr_gateway_protocol::{OwnUrls, TopicName, limits::Limits};
 pub use config::{AccessConfig, RatesConfig, RelayConfig, TlsConfig};
 pub use health_check::{Health, HealthCheck};
 pub use homepage::{Homepage, PAGE_PATH, RequestSource};
-pub use late_socket::MissingAddresses;
+pub use late_socket::{MissingAddresses, lacks_address, why_unbound};
 pub use listener::Listener;
 pub use management::Management;
 pub use moderator::{MAX_REASON, Moderator, ModeratorError, RuleTarget};

@@ -16,15 +16,13 @@ use tokio::sync::{Mutex, mpsc};
 use crate::{
     files,
     protocol::is_global,
-    relay::{MissingAddresses, PhonePort, PhoneSocket},
+    relay::{self, MissingAddresses, PhonePort, PhoneSocket},
     tasks,
 };
 
 /// An empty file in the data directory that exists while the port is on. It is not a setting, because a system
 /// service may not write its configuration file.
 const MARKER: &str = "phone-on";
-
-const ADDRESS_MISSING: &str = "this machine does not have the address of relay.phone_listen";
 
 pub struct Phone {
     marker: PathBuf,
@@ -70,10 +68,9 @@ impl Phone {
         *problem = None;
 
         // Only a start waits for an address. The user of a command can correct it.
-        let saved = if port.missing_address().is_empty() {
-            self.save(true).await
-        } else {
-            Err(anyhow::anyhow!(ADDRESS_MISSING))
+        let saved = match why_unreachable(port) {
+            Some(why) => Err(anyhow::anyhow!(why)),
+            None => self.save(true).await,
         };
         if saved.is_err() && !was_open {
             port.close().await;
@@ -102,8 +99,8 @@ impl Phone {
     }
 
     pub async fn state(&self) -> PhoneState {
-        if !self.missing_address().await.is_empty() {
-            let problem = Some(ADDRESS_MISSING.to_owned());
+        let problem = why_unreachable(&self.port.lock().await.0);
+        if problem.is_some() {
             return PhoneState { on: true, urls: Vec::new(), problem };
         }
 
@@ -138,6 +135,15 @@ impl Phone {
         });
         saved.await?.with_context(|| format!("cannot change {}", self.marker.display()))
     }
+}
+
+/// Why an open port has no address: that has not appeared yet, or is gone.
+fn why_unreachable(port: &PhonePort) -> Option<String> {
+    let address = port.address()?;
+    if port.missing_address().is_empty() && !relay::lacks_address(address) {
+        return None;
+    }
+    Some(format!("relay.phone_listen is {address}, but {}", relay::why_unbound(address)))
 }
 
 /// The current private IPv4 addresses of this machine, first those of the interface with the default route.

@@ -1,11 +1,6 @@
 //! Binds the TCP ports of a gateway.
 
-use std::{
-    io::ErrorKind,
-    net::{SocketAddr, UdpSocket},
-    path::Path,
-    time::Duration,
-};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 use tokio::sync::mpsc;
 
@@ -73,17 +68,13 @@ impl Ports {
 
 /// Waits until this machine has the address of `endpoint.bind`, because the endpoint is bound only once.
 pub(super) async fn wait_for_endpoint_address(address: SocketAddr) {
-    let is_missing = || {
-        UdpSocket::bind((address.ip(), 0))
-            .is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
-    };
-    if is_missing() {
+    if relay::lacks_address(address) {
         tracing::warn!(
             "endpoint.bind: this machine does not have {}; waiting for it",
             address.ip()
         );
     }
-    while is_missing() {
+    while relay::lacks_address(address) {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

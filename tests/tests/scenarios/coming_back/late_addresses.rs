@@ -40,12 +40,16 @@ impl Host {
         Self { gateway, builder, namespace, network }
     }
 
+    fn change_late_address(&self, verb: &str) {
+        let mut ip = self.namespace.command("ip".as_ref());
+        ip.args(["addr", verb, &format!("{}/24", self.network.host(LATE)), "dev", "eth0"]);
+        assert!(ip.status().unwrap().success());
+    }
+
     /// Adds the late address, and waits until this port is open and the problem has ended.
     async fn add_address(&self, port: u16) {
         let late = self.network.host(LATE);
-        let mut add = self.namespace.command("ip".as_ref());
-        add.args(["addr", "add", &format!("{late}/24"), "dev", "eth0"]);
-        assert!(add.status().unwrap().success());
+        self.change_late_address("add");
 
         let connects = async || TcpStream::connect((late, port)).await.ok();
         poll_until("the late address is bound", TIMEOUT, connects).await;
@@ -125,4 +129,7 @@ async fn a_late_phone_address_is_bound() {
 
     host.add_address(PHONE_PORT).await;
     assert!(status().await.starts_with(&format!("ws://{address}")));
+
+    host.change_late_address("del");
+    assert!(status().await.contains("does not have that address"));
 }

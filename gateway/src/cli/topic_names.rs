@@ -50,9 +50,9 @@ fn is_known(name: &TopicName, sources: &Sources, Loaded { config, data_dir, .. }
     let without_flags = Sources { flags: Flags::default(), ..sources.clone() };
     let is_configured = config::one::<Vec<TopicName>>(&without_flags, "topics.join").contains(name);
 
-    let was_flag = match config::last_flags(data_dir) {
-        Some(flags) => {
-            flags.topics.iter().flat_map(|text| TopicName::new(text)).any(|last| last == *name)
+    let was_flag = match config::topics_of_starts(data_dir) {
+        Some(topics) => {
+            topics.iter().flat_map(|text| TopicName::new(text)).any(|last| last == *name)
         }
         // Earlier releases recorded no flags, but their first start has created secrets.
         None => secrets::watched_files(&config.secrets, data_dir)

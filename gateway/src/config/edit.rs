@@ -186,7 +186,17 @@ impl ConfigFile {
         let streams = self.toml.get(&["upstream"]).unwrap_or_default();
         let index = streams.as_array().into_iter().flatten().position(|s| s["name"] == name);
         let Some(index) = index else { return Ok(false) };
+        let count = |file: &Self| file.load().ok().map(|loaded| loaded.config.upstream.len());
+        let before = count(self);
         self.toml.remove_table("upstream", index)?;
+
+        // A flag adds no stream that the file has, so it would add this one now.
+        if before.is_some() && count(self) >= before {
+            return Err(EditError::Invalid(format!(
+                "the stream {name} is also set by a flag or variable; restart the gateway without that, or pause \
+                 the stream"
+            )));
+        }
         Ok(true)
     }
 

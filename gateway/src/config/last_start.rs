@@ -29,6 +29,9 @@ struct LastStart {
     flags: Flags,
     /// Those that are settings.
     variables: BTreeMap<String, String>,
+    /// The values of `--topic` in the starts before. A service may still have one of them.
+    #[serde(default)]
+    earlier_topics: BTreeSet<String>,
 }
 
 impl LastStart {
@@ -37,9 +40,10 @@ impl LastStart {
     }
 }
 
-/// The flags of the last start, if it was recorded. Blocks.
-pub(crate) fn last_flags(data_dir: &Path) -> Option<Flags> {
-    Some(LastStart::read(data_dir)?.flags)
+/// The values of `--topic` in all starts; `None` if none was recorded. Blocks.
+pub(crate) fn topics_of_starts(data_dir: &Path) -> Option<BTreeSet<String>> {
+    let start = LastStart::read(data_dir)?;
+    Some(start.earlier_topics.into_iter().chain(start.flags.topics).collect())
 }
 
 /// The paths need not exist.
@@ -58,6 +62,7 @@ impl Sources {
             has_read_file,
             flags: self.flags.clone(),
             variables: self.setting_variables(),
+            earlier_topics: topics_of_starts(data_dir).unwrap_or_default(),
         };
         if let Err(error) = self.save_start(&start, data_dir) {
             tracing::debug!("cannot record this start: {error:#}");
@@ -86,7 +91,7 @@ impl Sources {
         // A gateway of another user must not choose which file root writes.
         let start =
             Trust::of_process().check(data_dir).ok().and_then(|()| LastStart::read(data_dir));
-        let Some(LastStart { file, has_read_file, flags, variables }) = start else {
+        let Some(LastStart { file, has_read_file, flags, variables, .. }) = start else {
             return self.clone();
         };
         let is_same =

@@ -51,7 +51,7 @@ pub use edit::ConfigFile;
 pub use errors::{ConfigError, ConfigErrors, Problem};
 pub use keys::definition_of;
 pub use last_start::is_same_file;
-pub(crate) use last_start::last_flags;
+pub(crate) use last_start::topics_of_starts;
 pub use log::{LogConfig, LogFormat};
 pub use provenance::{Provenance, SetBy};
 pub use show::show;

@@ -67,13 +67,16 @@ async fn odd_names_that_were_joined_or_configured_stay_valid() {
     // Earlier releases recorded no start, so any name may have been theirs. From then on, the record has it.
     fs::remove_file(home.path(&format!("{STANDARD_DATA}/last-start.json"))).unwrap();
     assert_joins(&home, "earlier.txt").await;
-    let gateway = home.start("run --topic earlier.txt").await;
-    publish_as_owner(&home, &gateway).await;
-    stop(gateway).await;
-
-    // Now only its event tells of it.
     assert_joins(&home, "cats").await;
     assert_joins(&home, "earlier.txt").await;
+
+    // Only its event tells of a topic that was left.
+    home.run("config set topics.join left.txt --force").await;
+    let gateway = home.start("run").await;
+    publish_as_owner(&home, &gateway).await;
+    stop(gateway).await;
+    home.run("config unset topics.join").await;
+    assert_joins(&home, "left.txt").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,6 +105,8 @@ async fn the_same_command_line_has_one_stream_after_a_move() {
     new.run(&format!("restore {}", old.path("backup"))).await;
     let gateway = new.start(&run).await;
     assert_eq!(column(&new.status().await["upstreams"], "name"), ["127.0.0.1"]);
+    let removal = new.try_run("upstream remove 127.0.0.1").await;
+    assert!(removal.code != Some(0) && removal.stderr.contains("flag"), "{removal:?}");
     stop(gateway).await;
 
     // With a further topic, the flag asks for more than the file's stream does.

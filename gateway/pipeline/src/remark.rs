@@ -20,6 +20,8 @@ pub enum Remark {
     Room(TopicName),
     /// It is public, and names a private event.
     NamesPrivate,
+    /// It is public, and has the name of this private topic as a hashtag.
+    TagsPrivate(TopicName),
     /// It answers events of several private topics, which the text must not name.
     NotShared,
     /// It is an answer that is not shared yet.
@@ -93,6 +95,10 @@ impl fmt::Display for Remark {
             Self::NamesPrivate => {
                 f.write_str("warning: this event is public, although it names a private one")
             }
+            Self::TagsPrivate(topic) => write!(
+                f,
+                "warning: this event is public; a hashtag does not send it to the private topic {topic}"
+            ),
             Self::CopiesRemain(why) => {
                 write!(f, "the request does not reach all copies of its targets: {why}")
             }

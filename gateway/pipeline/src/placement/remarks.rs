@@ -1,5 +1,7 @@
 //! Chooses the remark in the OK of a new event.
 
+use nostr_gateway_protocol::TopicName;
+
 use super::Placing;
 use crate::{Audience, LocalReason, Placement, Remark, files};
 
@@ -30,6 +32,12 @@ impl Placing<'_> {
             return self.remark_on_request(placement);
         }
 
+        if self.reaches_everyone(placement)
+            && let Some(topic) = self.tagged_private_topic()
+        {
+            return Some(Remark::TagsPrivate(topic));
+        }
+
         match placement.audience {
             Audience::Public | Audience::Local(LocalReason::Held)
                 if is_from_client && files::links_loopback(event) =>
@@ -45,5 +53,15 @@ impl Placing<'_> {
             }
             _ => undelivered(),
         }
+    }
+
+    /// A private topic that a hashtag names. Only a client that may read it learns that it exists.
+    fn tagged_private_topic(&self) -> Option<TopicName> {
+        let viewer = self.client()?;
+        let mut tagged = self.event.tag_values("t").flat_map(TopicName::new);
+        tagged.find(|topic| {
+            self.routing.private.contains(topic)
+                && (viewer.is_trusted() || viewer.may_read_topic(topic))
+        })
     }
 }

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::gateway_core::routes;
 use crate::{
     clock::unix_now,
+    commands::preview::settings::effects,
     config::{self, Config, Loaded, Sources, needing_restart, stream_warning},
     gossip::Membership,
     owners::OwnerService,
@@ -47,6 +48,8 @@ pub struct Reload {
     running: tokio::sync::Mutex<Config>,
     /// Those of the last valid file, which a restart would use.
     next_secrets: Mutex<SecretsConfig>,
+    /// The effects of the last valid file, which are in the log.
+    logged_effects: Mutex<Vec<String>>,
     parts: Reloading,
     state: Mutex<ReloadState>,
 }
@@ -80,6 +83,9 @@ pub struct Reloaded {
     #[serde(flatten)]
     pub applied: Applied,
     pub needs_restart: Vec<String>,
+    /// What the configuration destroys or publishes, and the values that were probably meant otherwise.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// What was found at the path of the configuration file.
@@ -145,13 +151,26 @@ impl Reload {
         let state = ReloadState { file, read_at: unix_now(), ..ReloadState::default() };
         let (sources, state) = (Mutex::new(sources), Mutex::new(state));
         let next_secrets = Mutex::new(running.secrets.clone());
-        Arc::new(Self {
+        let effects = effects(&running, &parts.routing.private);
+
+        let reload = Arc::new(Self {
             next_secrets,
+            logged_effects: Mutex::default(),
             sources,
             running: tokio::sync::Mutex::new(running),
             parts,
             state,
-        })
+        });
+        reload.log_new(effects);
+        reload
+    }
+
+    fn log_new(&self, effects: Vec<String>) {
+        let mut logged = self.logged_effects.lock();
+        for effect in effects.iter().filter(|effect| !logged.contains(effect)) {
+            tracing::info!("{effect}");
+        }
+        *logged = effects;
     }
 
     pub fn state(&self) -> ReloadState {
@@ -173,10 +192,12 @@ impl Reload {
     pub async fn reload(&self) -> Result<Reloaded, Vec<String>> {
         let mut running = self.running.lock().await;
         let loaded = self.load().await.map_err(|errors| self.record_failure(errors))?;
+
+        let effects = effects(&loaded.config, &self.parts.routing.private);
+        self.log_new(effects.clone());
+        let slips = config::slips::of(&loaded.config);
         let known = config::slips::of(&running);
-        for warning in
-            config::slips::of(&loaded.config).iter().filter(|warning| !known.contains(warning))
-        {
+        for warning in slips.iter().filter(|warning| !known.contains(warning)) {
             tracing::warn!("{warning}");
         }
 
@@ -196,7 +217,7 @@ impl Reload {
         for warning in started.filter_map(stream_warning) {
             tracing::warn!("{warning}");
         }
-        Ok(Reloaded { file: loaded.file, applied, needs_restart })
+        Ok(Reloaded { file: loaded.file, applied, needs_restart, notes: [effects, slips].concat() })
     }
 
     /// Returns the configuration that the gateway would use after a restart. Changes nothing.

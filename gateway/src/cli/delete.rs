@@ -99,7 +99,7 @@ pub fn run(args: DeleteArgs, global: &GlobalArgs) -> Outcome {
             preview::mention(&preview, output);
             preview.events.unwrap_or_default().count
         }
-        Err(failure) if failure.to_string().contains("there is no command") => {
+        Err(failure) if preview::is_unsupported(&failure) => {
             count_in_older_gateway(&session, &command)?
         }
         Err(failure) => return Err(failure),

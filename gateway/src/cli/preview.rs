@@ -91,6 +91,11 @@ pub(super) fn request(
     Ok(session.ask(&PreviewRequest { request, exact })?.preview)
 }
 
+/// Whether [`request`] has failed because the running gateway is of 0.4.0 or earlier.
+pub(super) fn is_unsupported(failure: &Failure) -> bool {
+    failure.to_string().contains("there is no command")
+}
+
 /// Prints a preview to standard error, so that the data on standard output stays as it is.
 pub(super) fn mention(preview: &Preview, output: Output) {
     if !output.json

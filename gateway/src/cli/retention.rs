@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{Failure, GlobalArgs, Outcome, Output, print};
 use crate::{
     clock::unix_now,
+    commands::preview::settings::limits_of,
     commands::{format, topic::all_moderators},
     config::{Config, Loaded},
     data_dir::{DataDir, DataDirError, replace},
@@ -109,7 +110,7 @@ fn causes<'a>(config: &'a Config, forecast: &'a RetentionForecast) -> Vec<Cause<
     let rules = rules.map(|(index, (rule, kinds))| Cause {
         label: "rule",
         name: format!("retention[{index}]"),
-        limits: describe(rule),
+        limits: limits_of(rule),
         rule: Some(rule),
         kinds,
     });
@@ -121,17 +122,6 @@ fn causes<'a>(config: &'a Config, forecast: &'a RetentionForecast) -> Vec<Cause<
         kinds,
     });
     std::iter::once(expired).chain(rules).chain(size).collect()
-}
-
-fn describe(rule: &RetentionConfig) -> String {
-    let parts = [
-        (!rule.kinds.is_empty()).then(|| format!("kinds {:?}", rule.kinds)),
-        (!rule.topic.is_empty()).then(|| format!("topic {:?}", rule.topic)),
-        (rule.max_age_s != 0).then(|| format!("older than {}", format::duration(rule.max_age_s))),
-        (rule.max_events != 0).then(|| format!("beyond the newest {}", rule.max_events)),
-        (rule.max_bytes != 0).then(|| format!("beyond {}", format::size(rule.max_bytes))),
-    ];
-    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 fn total(causes: &[Cause<'_>]) -> EventSummary {

@@ -5,8 +5,8 @@ use std::{io::IsTerminal, thread::sleep, time::Duration};
 use clap::Subcommand;
 
 use super::{
-    GlobalArgs, Outcome, Output, Printed, config_editor::ConfigEditor, output::Bar, print_reply,
-    show,
+    GlobalArgs, Outcome, Output, Printed, config_editor::ConfigEditor, output::Bar, preview,
+    print_reply, show,
 };
 use crate::commands::{
     Command as _,
@@ -50,6 +50,13 @@ fn turn_on(command: &TimelineOn, output: Output, global: &GlobalArgs) -> Outcome
     editor.session.ask(&TimelineStatus {})?;
     // Relay lists can lead anywhere, so this URL stands for any relay.
     super::proxy::require_same("wss://relay.invalid", &editor.session, global)?;
+
+    // This also checks the key, before it is in the file.
+    match preview::request(&editor.session, command, false, output) {
+        Err(failure) if preview::is_unsupported(&failure) => {}
+        answer => preview::mention(&answer?, output),
+    }
+
     let reply = command.edit(&editor.sources, editor.is_live)?;
     editor.session.ask(&OwnerAdd { key: command.key })?;
     editor.apply(command.audit(Some(&reply)))?;

@@ -1,10 +1,11 @@
-//! Decides whether 64 hex digits are a Nostr key or a peer's endpoint id.
+//! Decides whether 64 hex digits are a Nostr key, a peer's endpoint id, or a secret key.
 //!
 //! Only evidence that needs the secret key counts: a connection for a peer, a signed event for an author.
 //! Anyone can mention either in a tag or a membership message.
 
 use std::sync::Arc;
 
+use nostr_sdk::{Keys, SecretKey};
 use serde_json::json;
 
 use super::{CommandError, Context, events};
@@ -27,9 +28,30 @@ pub(super) async fn to_ban(gateway: &Context, key: PublicKey) -> Result<RuleTarg
     if !is_known_peer(gateway, peer).await? {
         return Ok(RuleTarget::Key(key));
     }
+    if is_author(gateway, key).await? { Err(ambiguous(peer)) } else { Ok(RuleTarget::Peer(peer)) }
+}
+
+/// Refuses the secret key of an owner or an author, which relays must never be asked for.
+pub(super) async fn check_not_secret(
+    gateway: &Context,
+    key: PublicKey,
+) -> Result<(), CommandError> {
+    let Ok(secret) = SecretKey::from_slice(&key.0) else { return Ok(()) };
+    let public = PublicKey(Keys::new(secret).public_key().to_bytes());
+
+    if gateway.owners().await?.contains(&public) || is_author(gateway, public).await? {
+        return Err(CommandError::invalid(format!(
+            "these digits are a secret key; use its public key, {}",
+            public.npub()
+        )));
+    }
+    Ok(())
+}
+
+async fn is_author(gateway: &Context, key: PublicKey) -> Result<bool, CommandError> {
     let filter = events::filter(&json!({ "authors": [key] }).to_string())?;
     let stored = gateway.store.count(vec![filter], Scope::All, Arc::new(Role::Operator.into()));
-    if stored.await?.count > 0 { Err(ambiguous(peer)) } else { Ok(RuleTarget::Peer(peer)) }
+    Ok(stored.await?.count > 0)
 }
 
 /// The target of `unban`: the one that is banned.

@@ -5,7 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Audited, Command, CommandError, Context, Entry, arguments, entry};
+use super::{
+    Audited, Command, CommandError, Context, Entry, arguments, entry, key_or_peer::check_not_secret,
+};
 use crate::{
     app::PhoneState,
     page::Role,
@@ -101,6 +103,7 @@ impl Command for PhoneOn {
     async fn run(&self, gateway: &Context) -> Result<PhoneReport, CommandError> {
         let running = gateway.running()?;
         if let Some(key) = self.key {
+            check_not_secret(gateway, key).await?;
             running.owners.add(key).await?;
         } else if gateway.store.owners().all().is_empty() {
             let why =

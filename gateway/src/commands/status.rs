@@ -432,10 +432,16 @@ impl Command for ConfigReload {
     }
 
     fn audit(&self, reply: Option<&Reloaded>) -> Audited {
-        Some((Self::NAME, reply.map_or(json!({}), |reply| json!(reply))))
+        let mut details = reply.map_or(json!({}), |reply| json!(reply));
+        details.as_object_mut()?.remove("notes");
+        Some((Self::NAME, details))
     }
 
-    fn text(&self, Reloaded { file, applied, needs_restart }: &Reloaded) -> String {
+    fn advice(&self, reply: &Reloaded) -> Option<String> {
+        if reply.notes.is_empty() { None } else { Some(reply.notes.join("\n")) }
+    }
+
+    fn text(&self, Reloaded { file, applied, needs_restart, .. }: &Reloaded) -> String {
         let lists = [
             ("new streams", &applied.added),
             ("changed streams", &applied.changed),

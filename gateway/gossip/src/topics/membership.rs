@@ -51,7 +51,7 @@ pub enum TopicError {
     NotJoined(TopicName),
     #[error("{:?} is in topics.join of the configuration: take it out there", .0.as_str())]
     Configured(TopicName),
-    #[error("{:?} is the name of a private topic here ([[private_topic]])", .0.as_str())]
+    #[error("{:?} is the name of a private topic here; joining it needs an invite", .0.as_str())]
     Private(TopicName),
     #[error("{:?} is private; `nostr-gateway topic invite` lets others join it", .0.as_str())]
     NoLink(TopicName),

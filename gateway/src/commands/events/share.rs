@@ -11,7 +11,7 @@ use crate::{
     clock::unix_now,
     commands::{Audited, Command, CommandError, Context, Needs, topic},
     pipeline::{Candidate, DeferredSharing, Origin, Outcome, Target, WayOut},
-    protocol::{EventId, TopicName},
+    protocol::{Event, EventId, TopicName},
 };
 
 #[derive(Clone, Args, Serialize, Deserialize)]
@@ -34,7 +34,22 @@ pub struct Shared {
     already: bool,
 }
 
+fn not_shared(id: EventId, why: &str) -> CommandError {
+    CommandError::refused(format!("{id} was not shared: {why}"))
+}
+
 impl Share {
+    /// Refuses an event that may not go this way.
+    pub fn check_event(event: &Event, way_out: WayOut) -> Result<(), CommandError> {
+        if event.is_protected() {
+            return Err(not_shared(
+                event.id,
+                "only its author may send a protected event elsewhere (NIP-70)",
+            ));
+        }
+        way_out.bars(event, unix_now()).map_or(Ok(()), |why| Err(not_shared(event.id, why)))
+    }
+
     /// The sharing that a command without a topic releases.
     pub async fn waiting_answer(
         gateway: &Context,
@@ -55,7 +70,6 @@ impl Command for Share {
         let core = gateway.core()?;
         let id = event_id(&self.id)?;
         let unknown = || CommandError::unknown(format!("the event {id} is not stored here"));
-        let refused = |why: &str| CommandError::refused(format!("{id} was not shared: {why}"));
         let (target, way_out) = match &self.topic {
             Some(topic) => {
                 gateway.require_joined(topic)?;
@@ -69,20 +83,17 @@ impl Command for Share {
         };
         let event =
             Arc::unwrap_or_clone(gateway.store.locate(id).await?.ok_or_else(unknown)?.event);
-        if event.is_protected() {
-            return Err(refused("only its author may send a protected event elsewhere (NIP-70)"));
-        }
-        if let Some(why) = way_out.bars(&event, unix_now()) {
-            return Err(refused(why));
-        }
+        Self::check_event(&event, way_out)?;
+
         let origin = Origin::unknown_client().by_operator();
         let outcome = core.ingest.submit(Candidate { event, origin, target }).await;
         if let Some(reason) = outcome.refusal() {
-            return Err(refused(&reason.to_string()));
+            return Err(not_shared(id, &reason.to_string()));
         }
         let placement = gateway.store.locate(id).await?.ok_or_else(unknown)?.placement;
         if self.topic.as_ref().is_some_and(|topic| !placement.topics.contains(topic)) {
-            return Err(refused(
+            return Err(not_shared(
+                id,
                 "a plugin withholds it, or it deletes events that are not in this topic",
             ));
         }

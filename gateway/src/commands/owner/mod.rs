@@ -16,6 +16,7 @@ use super::{
     access::rights_text,
     arguments, entry,
     format::{duration, joined, table},
+    key_or_peer::check_not_secret,
 };
 use crate::{
     clock::unix_now,
@@ -122,6 +123,7 @@ impl Command for OwnerAdd {
     type Reply = Added;
 
     async fn run(&self, gateway: &Context) -> Result<Added, CommandError> {
+        check_not_secret(gateway, self.key).await?;
         let already = gateway.running()?.owners.add(self.key).await?;
         let cannot_write = !gateway.rights().permits(&self.key, Action::Write);
         let rights = gateway.rights().describe(&Holder::Key(self.key));

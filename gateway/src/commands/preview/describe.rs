@@ -1,11 +1,16 @@
-//! Puts filters and topics into words.
+//! Puts filters, topics and relays into words.
 
 use std::fmt::Display;
 
 use crate::{
     clock::unix_now,
     commands::{CommandError, Context, format::ago},
-    protocol::{Filter, PublicKey, TopicName, input::date_text},
+    pipeline::PrivateTopics,
+    protocol::{
+        Filter, PublicKey, TopicName,
+        input::{self, date_text, duration_text},
+    },
+    upstream::config::History,
 };
 
 const MAX_NAMED_VALUES: usize = 5;
@@ -52,9 +57,9 @@ fn moment(time: u64) -> String {
 }
 
 /// Like `the public topic cats and the private topic den`.
-pub fn destination(gateway: &Context, topics: &[TopicName]) -> String {
+pub fn destination(private: &PrivateTopics, topics: &[TopicName]) -> String {
     let one = |name: &TopicName| {
-        let kind = if gateway.private.contains(name) { "private" } else { "public" };
+        let kind = if private.contains(name) { "private" } else { "public" };
         format!("the {kind} topic {name}")
     };
     if topics.is_empty() {
@@ -65,6 +70,29 @@ pub fn destination(gateway: &Context, topics: &[TopicName]) -> String {
 
 /// Where events go for which a command names no topic.
 pub(super) fn usual_destination(gateway: &Context) -> Result<String, CommandError> {
-    let defaults = destination(gateway, &gateway.core()?.routing.defaults());
+    let defaults = destination(&gateway.private, &gateway.core()?.routing.defaults());
     Ok(format!("{defaults} (topics.default), or in those that their hashtags or routes name"))
+}
+
+/// Where the events are that are sent to a relay.
+pub(super) fn source(private: &PrivateTopics, topics: &[TopicName]) -> String {
+    match topics {
+        [] => "any topic or none, unless private".to_owned(),
+        topics => destination(private, topics),
+    }
+}
+
+/// The relay without its path and query, which may have a token.
+pub(super) fn relay_name(text: &str) -> Result<String, CommandError> {
+    let url = input::relay_url(text).map_err(CommandError::invalid)?;
+    Ok(url::Url::parse(&url).map_err(CommandError::invalid)?.origin().ascii_serialization())
+}
+
+/// How much of the past a stream transfers.
+pub(super) fn past(history: History) -> String {
+    match history {
+        History::All => "the whole past".to_owned(),
+        History::None => "nothing of the past".to_owned(),
+        History::Seconds(seconds) => format!("the last {}", duration_text(seconds)),
+    }
 }

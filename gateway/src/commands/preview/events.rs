@@ -12,7 +12,10 @@ use crate::{
         review::ReviewDecide,
         rules::{Allow, Ban},
     },
-    pipeline::{PendingReview, ReviewQueue, Role},
+    pipeline::{
+        PendingReview, ReviewQueue, Role,
+        rights::{Right, RightsChange},
+    },
     protocol::{EventId, Filter, PublicKey},
     relay::RuleTarget,
     tasks,
@@ -49,7 +52,9 @@ async fn ban_of_key(counter: &Counter<'_>, key: PublicKey) -> Previewed {
         ));
 
     let action = format!("bans the key {}, and deletes its events", key.npub());
-    Ok(Preview::deleting(action, events))
+    let is_event = counter.store.locate(EventId(key.0)).await?.is_some();
+    Ok(Preview::deleting(action, events)
+        .note_if(is_event, "these digits are the id of an event; to ban that, add --event"))
 }
 
 async fn ban_of_event(counter: &Counter<'_>, id: EventId) -> Previewed {
@@ -92,7 +97,7 @@ async fn find_held(
 }
 
 fn approval(counter: &Counter<'_>, held: &PendingReview) -> Preview {
-    let topics = destination(counter, &held.placement.topics);
+    let topics = destination(&counter.private, &held.placement.topics);
     Preview::of(format!("approves the held event {}, and shares it in {topics}", held.event.id))
         .events(counter.held([held]))
 }
@@ -101,16 +106,18 @@ impl Irreversible for Share {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
         let id = event_id(&self.id)?;
         let events = counter.stored(&[id]).await?;
-        if events.count == 0 {
+        let Some(stored) = counter.store.locate(id).await? else {
             return Err(CommandError::unknown(format!("the event {id} is not stored here")));
-        }
+        };
 
         let Some(topic) = &self.topic else {
             Self::waiting_answer(counter, id).await?;
             return Ok(Preview::of(format!("makes the waiting answer {id} public")).events(events));
         };
         counter.require_joined(topic)?;
-        let place = destination(counter, slice::from_ref(topic));
+        Self::check_event(&stored.event, counter.private.way_out(topic))?;
+
+        let place = destination(&counter.private, slice::from_ref(topic));
         Ok(Preview::of(format!("shares the event {id} in {place}"))
             .events(events)
             .note_if(!counter.private.contains(topic), "anyone can then read it"))
@@ -133,7 +140,7 @@ impl Irreversible for Import {
         let preview = match self.topics.as_deref() {
             Some([]) => Preview::of("stores the file's events, and adds them to no public topic")
                 .note("a stream that sends all public events also sends these"),
-            Some(topics) => Preview::of(format!("shares the file's events in {}", destination(counter, topics)))
+            Some(topics) => Preview::of(format!("shares the file's events in {}", destination(&counter.private, topics)))
                 .note("that includes local events, and those that are stored already"),
             None => Preview::of(format!("shares the file's events in {}", usual_destination(counter)?))
                 .note("exported events return to their own topics; --no-topics keeps all out of public topics"),
@@ -152,6 +159,8 @@ impl Irreversible for OwnerRemove {
         if !counter.owners.contains(&self.key) {
             return Err(CommandError::unknown(format!("{npub} is not an owner")));
         }
+        counter.core()?.rights.check(RightsChange::Revoke(Right::Owner(self.key)))?;
+
         Ok(Preview::of(format!("lets retention and storage.max_bytes remove the events of {npub}"))
             .events(counter.all(by_author(self.key), None).await?)
             .note("the key of their inbox, if they have one, is deleted"))

@@ -7,6 +7,7 @@ mod count;
 mod describe;
 mod events;
 mod relays;
+pub mod settings;
 mod topics;
 
 use std::time::Duration;
@@ -29,6 +30,7 @@ use super::{
     review::ReviewDecide,
     rules::{Allow, Ban},
     sync::RelaySync,
+    timeline::TimelineOn,
     topic::{
         TopicAllow, TopicConfirm, TopicInvite, TopicLeave, TopicMailbox, TopicRemove, TopicRotate,
     },
@@ -145,7 +147,7 @@ impl PreviewRequest {
         one_of!(Delete, Import, Share, Ban, Allow, Unhide, ReviewDecide, OwnerRemove, InboxOff);
         one_of!(RelaySync, OwnerBring, UpstreamAdd, UpstreamResume, ProblemRetry, ProblemDismiss);
         one_of!(TopicLeave, TopicInvite, TopicAllow, TopicMailbox);
-        one_of!(TopicConfirm, TopicRemove, TopicRotate);
+        one_of!(TopicConfirm, TopicRemove, TopicRotate, TimelineOn);
         Err(CommandError::invalid(format!("the command {name:?} has no preview")))
     }
 }

@@ -1,26 +1,25 @@
 //! Previews of the commands that exchange events with other relays.
 
 use super::{
-    Counter, EventCount, Irreversible, Preview, Previewed, describe::usual_destination,
+    Counter, EventCount, Irreversible, Preview, Previewed,
+    describe::{self, past, relay_name, usual_destination},
     destination, selection,
 };
 use crate::{
     clock::unix_now,
     commands::{
         CommandError,
+        key_or_peer::check_not_secret,
         owner::bring::OwnerBring,
         problem::Resolve,
         sync::RelaySync,
+        timeline::TimelineOn,
         upstream::{UpstreamAdd, UpstreamResume},
     },
     pipeline::{
         EventReader, Placement, Role, StreamRelay, UpstreamStore, WayOut, problems::ProblemCode,
     },
-    protocol::{
-        Event, Filter, TopicName,
-        input::{self, date_text, duration_text},
-        normal_url,
-    },
+    protocol::{Event, Filter, TopicName, input::date_text, normal_url},
     upstream::{PublishSelection, StreamError, config::History},
 };
 
@@ -32,21 +31,12 @@ fn has_private(counter: &Counter<'_>, topics: &[TopicName]) -> bool {
     topics.iter().any(|topic| counter.private.contains(topic))
 }
 
-/// The relay without its path and query, which may have a token.
-fn relay_name(text: &str) -> Result<String, CommandError> {
-    let url = input::relay_url(text).map_err(CommandError::invalid)?;
-    Ok(url::Url::parse(&url).map_err(CommandError::invalid)?.origin().ascii_serialization())
-}
-
 /// Where the events are that a command sends.
 fn source(counter: &Counter<'_>, topics: &[TopicName]) -> Result<String, CommandError> {
     if has_private(counter, topics) {
         return Err(CommandError::refused("private topics are never sent to relays"));
     }
-    Ok(match topics {
-        [] => "any topic or none, unless private".to_owned(),
-        topics => destination(counter, topics),
-    })
+    Ok(describe::source(&counter.private, topics))
 }
 
 /// The stored events that `sync` may send. Plugins may withhold some of them.
@@ -71,7 +61,7 @@ impl Irreversible for RelaySync {
         let events = selection(&filter);
         let place = match topics {
             [] if !self.local => usual_destination(counter)?,
-            topics => destination(counter, topics),
+            topics => destination(&counter.private, topics),
         };
         let fetching = format!("fetches from {relay} {events}, and shares them in {place}");
         if !self.up {
@@ -93,13 +83,15 @@ impl Irreversible for RelaySync {
 
 impl Irreversible for OwnerBring {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        check_not_secret(counter, self.key).await?;
+
         let npub = self.key.npub();
         let action = match &self.topic {
             Some(topic) => {
                 counter.require_joined(topic)?;
                 format!(
                     "shares the profile, follows, relay lists and all posts of {npub} that the relays have, of any age, in {}",
-                    destination(counter, self.topic.as_slice())
+                    destination(&counter.private, self.topic.as_slice())
                 )
             }
             None => format!("fetches the events of {npub}, and shares them in no topic"),
@@ -113,18 +105,20 @@ impl Irreversible for OwnerBring {
     }
 }
 
-/// How much of the past a stream transfers.
-fn past(history: History) -> String {
+impl Irreversible for TimelineOn {
+    async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        self.check_key(counter).await?;
+        Ok(Preview::of(format!("tells relays the key {}, to find who it follows", self.key.npub())))
+    }
+}
+
+/// How much of the past a stream that begins now transfers.
+fn past_from_now(history: History) -> String {
     match history {
-        History::All => "the whole past".to_owned(),
-        History::None => "nothing of the past".to_owned(),
-        History::Seconds(seconds) => {
-            format!(
-                "the last {}, since {}",
-                duration_text(seconds),
-                date_text(history.since(unix_now()))
-            )
+        History::Seconds(_) => {
+            format!("{}, since {}", past(history), date_text(history.since(unix_now())))
         }
+        History::All | History::None => past(history),
     }
 }
 
@@ -143,15 +137,15 @@ impl Irreversible for UpstreamAdd {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
         let relay = relay_name(&self.url)?;
         let filter = self.whole_filter()?;
-        self.check_topics(counter).await?;
+        self.check_names(counter).await?;
         let events = selection(&filter);
 
         let origin =
             if self.follow.is_empty() { &relay } else { "the relays of the followed people" };
         let fetching = format!(
             "fetches from {origin} {events}: new ones, and {}; they are shared in {}",
-            past(self.history.unwrap_or(History::All)),
-            destination(counter, &self.topics)
+            past_from_now(self.history.unwrap_or(History::All)),
+            destination(&counter.private, &self.topics)
         );
 
         let mut preview = Preview::of(&fetching);
@@ -160,7 +154,7 @@ impl Irreversible for UpstreamAdd {
             let source = source(counter, &self.topics)?;
             preview.action = format!(
                 "sends to {relay} {events}, in {source}: those that arrive from now on, and {}",
-                past(history)
+                past_from_now(history)
             );
             if history != History::None {
                 let selection = PublishSelection {

@@ -13,7 +13,7 @@ pub use status::{State, TimelineStatus};
 
 use super::{
     Audited, Command, CommandError, Context, Entry, arguments, config_file, entry, format::joined,
-    owner::KEY_HELP,
+    key_or_peer::check_not_secret, owner::KEY_HELP,
 };
 use crate::{
     config::{Config, ConfigFile, Loaded, Sources},
@@ -87,6 +87,12 @@ fn merged<T: PartialEq + Clone>(old: &[T], new: &[T]) -> Vec<T> {
 }
 
 impl TimelineOn {
+    /// Must come before [`Self::edit`], because a running gateway applies the file at once.
+    pub(super) async fn check_key(&self, gateway: &Context) -> Result<(), CommandError> {
+        gateway.core()?.rights.check(RightsChange::grant(Right::Owner(self.key)))?;
+        check_not_secret(gateway, self.key).await
+    }
+
     /// Writes the stream into the file, or adds the key to the one that is there. Blocks.
     pub fn edit(&self, sources: &Sources, running: bool) -> Result<TurnedOn, CommandError> {
         let given = self.given_relays()?;
@@ -256,7 +262,7 @@ impl Command for TimelineOn {
     type Reply = TurnedOn;
 
     async fn run(&self, gateway: &Context) -> Result<TurnedOn, CommandError> {
-        gateway.core()?.rights.check(RightsChange::grant(Right::Owner(self.key)))?;
+        self.check_key(gateway).await?;
 
         let on = self.clone();
         let running = true;

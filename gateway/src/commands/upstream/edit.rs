@@ -14,6 +14,7 @@ use crate::{
     commands::{
         Audited, Command, CommandError, Context, arguments, config_file, events,
         format::{escaped, joined},
+        key_or_peer::check_not_secret,
         topic,
     },
     config::{ConfigFile, Sources, stream_warning},
@@ -99,7 +100,11 @@ impl UpstreamAdd {
         input::relay_url(&self.url).map_err(CommandError::invalid)
     }
 
-    pub async fn check_topics(&self, gateway: &Context) -> Result<(), CommandError> {
+    /// Refuses keys and topics that were probably not meant as such.
+    pub async fn check_names(&self, gateway: &Context) -> Result<(), CommandError> {
+        for key in &self.follow {
+            check_not_secret(gateway, *key).await?;
+        }
         for name in &self.topics {
             topic::check_new_name(gateway, name, "join it first with `topic join --force`").await?;
         }
@@ -278,7 +283,7 @@ impl Command for UpstreamTry {
 
     async fn run(&self, gateway: &Context) -> Result<Findings, CommandError> {
         let (core, add) = (gateway.core()?, &self.0);
-        add.check_topics(gateway).await?;
+        add.check_names(gateway).await?;
         let url = Url::parse(&add.normal_url()?).map_err(CommandError::invalid)?;
         let (filter, mut options) = (add.whole_filter()?, core.client_options.clone());
         if add.auth {

@@ -68,7 +68,8 @@ impl RelayProbe {
         }));
         let mut text = format!("{}\n", escaped(&found.join("; ")));
         if self.software.as_deref() == Some("nostr-gateway") {
-            text += "on the same machine, a gateway's plain URL also serves its private topics; name /topic/NAME\n";
+            text += "a gateway has one topic at /topic/NAME, and all at its plain URL: up to 0.4.0, on the same \
+                     machine, also private ones\n";
         }
         if self.has_events == Some(false) {
             text += "if it has such events, it may ignore broad filters: name two of kinds, authors and tags\n";

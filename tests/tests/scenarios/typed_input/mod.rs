@@ -6,6 +6,7 @@ mod preview_delete;
 mod previews;
 mod topic_names;
 mod units;
+mod without_preview;
 
 use std::{fmt::Debug, fs, time::Duration};
 

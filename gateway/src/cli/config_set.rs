@@ -4,7 +4,7 @@
 mod preview;
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Failure, GlobalArgs, Outcome, PreviewFlags, config_editor::ConfigEditor};
 use crate::{
@@ -44,12 +44,13 @@ pub fn unset(args: &KeyArgs, global: &GlobalArgs) -> Outcome {
 }
 
 /// Refuses a new topic that was probably not meant as a name.
-fn check_new_topics(before: &Config, after: &Config, joined: &[TopicStatus]) -> Outcome {
+fn check_new_topics(before: &Config, typed: &Value, joined: &[TopicStatus]) -> Outcome {
     let is_known = |name: &TopicName| {
         before.topics.join.contains(name) || joined.iter().any(|topic| topic.name == *name)
     };
 
-    for name in after.topics.join.iter().filter(|name| !is_known(name)) {
+    let names: Vec<TopicName> = serde_json::from_value(typed.clone()).map_err(Failure::usage)?;
+    for name in names.iter().filter(|name| !is_known(name)) {
         input::new_topic_name(name).map_err(|why| {
             Failure::usage(format!("{why}\nif it really is a topic's name, add --force"))
         })?;
@@ -75,8 +76,10 @@ fn change(args: &KeyArgs, new: Option<&SetArgs>, global: &GlobalArgs) -> Outcome
     let mut joined = Vec::new();
     if key == "topics.join" {
         joined = editor.session.ask(&TopicList {}).map(|list| list.topics).unwrap_or_default();
-        if new.is_some_and(|new| !new.force) {
-            check_new_topics(&before, &loaded.config, &joined)?;
+        if let Some(typed) = &value
+            && new.is_some_and(|new| !new.force)
+        {
+            check_new_topics(&before, typed, &joined)?;
         }
     }
 

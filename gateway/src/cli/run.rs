@@ -34,7 +34,7 @@ pub fn run(sources: Sources, after_restore: Option<u16>) -> Outcome {
         logging::print_error(loaded.config.log.format, &error);
         Failure::Reported(USAGE)
     };
-    topic_names::check_flags(&sources, &loaded).map_err(refuse)?;
+    topic_names::check_flags(&sources, &loaded.data_dir).map_err(refuse)?;
     logging::init(loaded.config.log.format).map_err(|error| refuse(error.to_string()))?;
 
     let _log = log_queue::start();

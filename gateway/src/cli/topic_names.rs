@@ -4,10 +4,10 @@
 use std::{fs, path::Path};
 
 use crate::{
-    config::{self, Flags, Loaded, Sources},
+    config::{self, Flags, Sources},
     permissions,
     protocol::{TopicName, input, private::invite::is_meant_as_invite},
-    secrets, store, text_encoding,
+    store, text_encoding,
 };
 
 /// Of a file or standard input with an invite.
@@ -30,11 +30,11 @@ pub(super) fn check_no_invite_file(name: &str) -> Result<(), String> {
 }
 
 /// Refuses a `--topic` of `run` that is new here, and was probably not meant as a name.
-pub(super) fn check_flags(sources: &Sources, loaded: &Loaded) -> Result<(), String> {
+pub(super) fn check_flags(sources: &Sources, data_dir: &Path) -> Result<(), String> {
     for name in sources.flags.topics.iter().flat_map(|text| TopicName::new(text)) {
         let checked = check_no_invite_file(name.as_str()).and(input::new_topic_name(&name));
         if let Err(why) = checked
-            && !is_known(&name, sources, loaded)
+            && !is_known(&name, sources, data_dir)
         {
             return Err(format!(
                 "--topic: {why}. If it really is a topic's name, put it into topics.join, or join it once with \
@@ -46,20 +46,14 @@ pub(super) fn check_flags(sources: &Sources, loaded: &Loaded) -> Result<(), Stri
 }
 
 /// Whether the name is configured, or this gateway may have used it before.
-fn is_known(name: &TopicName, sources: &Sources, Loaded { config, data_dir, .. }: &Loaded) -> bool {
+fn is_known(name: &TopicName, sources: &Sources, data_dir: &Path) -> bool {
     let without_flags = Sources { flags: Flags::default(), ..sources.clone() };
     let is_configured = config::one::<Vec<TopicName>>(&without_flags, "topics.join").contains(name);
 
-    let was_flag = match config::topics_of_starts(data_dir) {
-        Some(topics) => {
-            topics.iter().flat_map(|text| TopicName::new(text)).any(|last| last == *name)
-        }
-        // Earlier releases recorded no flags, but their first start has created secrets.
-        None => secrets::watched_files(&config.secrets, data_dir)
-            .iter()
-            .any(|file| file.starts_with(data_dir) && file.exists()),
-    };
+    let earlier_flags = config::topics_of_starts(data_dir);
+    let was_flag =
+        earlier_flags.iter().flat_map(|text| TopicName::new(text)).any(|used| used == *name);
 
     // The start itself reports a database that cannot be read.
-    is_configured || was_flag || store::knows_topic(data_dir, name).unwrap_or(true)
+    is_configured || was_flag || store::may_know_topic(data_dir, name).unwrap_or(true)
 }

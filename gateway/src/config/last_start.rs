@@ -40,10 +40,10 @@ impl LastStart {
     }
 }
 
-/// The values of `--topic` in all starts; `None` if none was recorded. Blocks.
-pub(crate) fn topics_of_starts(data_dir: &Path) -> Option<BTreeSet<String>> {
-    let start = LastStart::read(data_dir)?;
-    Some(start.earlier_topics.into_iter().chain(start.flags.topics).collect())
+/// The values of `--topic` in all recorded starts. Blocks.
+pub(crate) fn topics_of_starts(data_dir: &Path) -> BTreeSet<String> {
+    let Some(start) = LastStart::read(data_dir) else { return BTreeSet::new() };
+    start.earlier_topics.into_iter().chain(start.flags.topics).collect()
 }
 
 /// The paths need not exist.
@@ -62,7 +62,7 @@ impl Sources {
             has_read_file,
             flags: self.flags.clone(),
             variables: self.setting_variables(),
-            earlier_topics: topics_of_starts(data_dir).unwrap_or_default(),
+            earlier_topics: topics_of_starts(data_dir),
         };
         if let Err(error) = self.save_start(&start, data_dir) {
             tracing::debug!("cannot record this start: {error:#}");

@@ -36,6 +36,18 @@ fn unpack(archive: &str, builder: &GatewayBuilder) {
     assert!(unpacked.status.success(), "{unpacked:?}");
 }
 
+#[tokio::test]
+async fn an_odd_topic_in_the_flags_of_an_earlier_release_stays_valid() {
+    let builder = GatewayBuilder::new(GATEWAY, "upgrade")
+        .unset("topics", "default")
+        .argument("--topic=notes.txt");
+    unpack("format-15-audiences.tar.xz", &builder);
+
+    let mut gateway = builder.start().await;
+    gateway.interrupt().await;
+    assert_eq!(gateway.restart().await.topic_status("notes.txt").await["name"], "notes.txt");
+}
+
 /// Each event of this sample of format 15 has its audience as its content: a name, and for a local event the reason.
 #[tokio::test]
 async fn stored_events_get_their_audience() {

@@ -30,17 +30,21 @@ pub(super) fn of_change(
 ) -> Preview {
     let value_in =
         |config: &Config| key.split('.').fold(json!(config), |tree, name| tree[name].clone());
-    let (old, new, form) = (
-        value_in(before),
-        value_in(&after.config),
-        config::definition_of(key).map(|definition| &definition.form),
-    );
+    let old = value_in(before);
+    let new = value_in(&after.config);
+    let form = config::definition_of(key).map(|definition| &definition.form);
+
+    // See `ConfigFile::load_with_own`.
+    if after.provenance.of(key).overrides_file() {
+        return Preview::of(format!("changes {key} in a file that is not valid on its own"));
+    }
 
     let mut preview = Preview::default();
     if old != new {
         preview.notes.extend(dropped_entries(&old, &new, form));
         preview.notes.extend(new_audiences(before, &after.config, topics));
-        preview.notes.extend(effect_of(key, before, &after.config).or_else(|| meaning_of(key)));
+        preview.notes.extend(effect_of(key, before, &after.config));
+        preview.notes.extend(meaning_of(key));
         preview.notes.extend(over_budget(key, new.as_u64(), after));
     }
     if RETENTION_KEYS.contains(&key) {
@@ -60,6 +64,7 @@ pub(super) fn of_change(
             format!("sets {key} to {}", unit.text(number))
         }
         _ if old == new && preview.events.is_none() => String::new(),
+        (Some(Form::Switch), _) => format!("sets {key} to {new}"),
         _ => format!("changes {key}"),
     };
     if preview.events.is_some() {
@@ -105,10 +110,12 @@ fn new_audiences(before: &Config, after: &Config, topics: &[TopicStatus]) -> Vec
 /// The manual's text. Many settings can open something to others, and a list of these would fall behind.
 fn meaning_of(key: &str) -> Option<String> {
     let definition = config::definition_of(key)?;
+    let text = definition.doc.concat();
     match definition.form {
         // The action says how it was read.
         Form::Amount(..) => None,
-        _ => Some(definition.doc.concat().trim().to_owned()),
+        Form::Switch => Some(format!("true means: {}", text.trim())),
+        _ => Some(text.trim().to_owned()),
     }
 }
 
@@ -117,6 +124,9 @@ fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
     let text = match key {
         "relay.pubkey" if !after.relay.pubkey.is_empty() => {
             "every client can read this value; a secret key in hex digits looks like a public one, so prefer npub1…"
+        }
+        "relay.owners" if !after.relay.owners.is_empty() => {
+            "neighbors and relays learn these keys; a secret key in hex digits looks like a public one, so prefer npub1…"
         }
         "secrets.store" if after.secrets.store == StoreChoice::Memory => {
             "each start has a new endpoint id, and none of the private topics' secrets"

@@ -54,14 +54,14 @@ fn of_stream(stream: &UpstreamConfig, private: &PrivateTopics) -> Vec<String> {
     let mut lines = Vec::new();
     if stream.direction.is_up() {
         lines.push(format!(
-            "the stream {name} sends to {relays} {events}, in {}: new ones, and {}",
+            "unless paused, the stream {name} sends to {relays} {events}, in {}: new ones, and {}",
             source(private, &stream.topics),
             past(stream.history_up())
         ));
     }
     if stream.direction.is_down() && !stream.topics.is_empty() {
         lines.push(format!(
-            "the stream {name} fetches from {relays} {events}: new ones, and {}; they are shared in {}",
+            "unless paused, the stream {name} fetches from {relays} {events}: new ones, and {}; they are shared in {}",
             past(stream.history_down()),
             destination(private, &stream.topics)
         ));

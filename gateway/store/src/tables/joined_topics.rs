@@ -16,18 +16,27 @@ type Row = (String, String, i64, bool);
 /// Name, when it was joined, state, peers, when members were seen, whether it was left, details.
 type PrivateRow = (String, i64, Vec<u8>, String, Vec<u8>, bool, String);
 
-/// Whether the gateway of this data directory has joined a topic by a command, or ever had an event in it. Changes
-/// nothing. Blocks.
+/// Releases with an earlier format did not record the flags of a start, which may have named any topic.
+const FIRST_FORMAT_WITH_RECORDED_STARTS: i64 = 30;
+
+/// Whether the gateway of this data directory has joined a topic by a command, has had an event in it, or is too old
+/// to tell. Changes nothing. Blocks.
 ///
 /// # Errors
 /// When the database cannot be read.
-pub fn knows_topic(data_dir: &Path, name: &TopicName) -> Result<bool, StoreError> {
+pub fn may_know_topic(data_dir: &Path, name: &TopicName) -> Result<bool, StoreError> {
     let database = data_dir.join("gateway.db");
     if !database.exists() {
         return Ok(false);
     }
 
     let connection = open::reader(&database)?;
+    let format: i64 =
+        connection.query_row("SELECT max(version) FROM _sqlx_migrations", [], |row| row.get(0))?;
+    if format < FIRST_FORMAT_WITH_RECORDED_STARTS {
+        return Ok(true);
+    }
+
     let mut joined = connection.prepare("SELECT 1 FROM joined_topics WHERE name = ?1")?;
     Ok(joined.exists([name.as_str()])? || query::topic_number(&connection, name)?.is_some())
 }

@@ -5,7 +5,7 @@ use std::fs;
 use nostr_gateway_tests::{Child, RawClient, ScriptedRelay, events, scripted::Script};
 use nostr_sdk::{Event, Keys};
 
-use super::support::{Home, STANDARD_CONFIG, STANDARD_DATA, banner, column, output, stop};
+use super::support::{Home, STANDARD_CONFIG, banner, column, output, stop};
 
 fn home() -> Home {
     let home = Home::create();
@@ -51,6 +51,12 @@ async fn a_file_a_url_or_part_of_an_invite_is_no_new_topic() {
     for name in ["invite.txt", "letter", "ws://127.0.0.1:4869/topic/den", &invite[1..61]] {
         assert_refused(&home, name).await;
     }
+
+    // Restored data has no record of starts.
+    home.run("backup backup --with-key").await;
+    let new = self::home();
+    new.run(&format!("restore {}", home.path("backup"))).await;
+    assert_refused(&new, "invite.txt").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,11 +70,10 @@ async fn odd_names_that_were_joined_or_configured_stay_valid() {
     home.run("config set topics.join configured.txt --force").await;
     assert_joins(&home, "configured.txt").await;
 
-    // Earlier releases recorded no start, so any name may have been theirs. From then on, the record has it.
-    fs::remove_file(home.path(&format!("{STANDARD_DATA}/last-start.json"))).unwrap();
-    assert_joins(&home, "earlier.txt").await;
+    // Only the record of starts tells of a name that a service may still have.
+    home.run("config unset topics.join").await;
     assert_joins(&home, "cats").await;
-    assert_joins(&home, "earlier.txt").await;
+    assert_joins(&home, "configured.txt").await;
 
     // Only its event tells of a topic that was left.
     home.run("config set topics.join left.txt --force").await;

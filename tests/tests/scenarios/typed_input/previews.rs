@@ -384,6 +384,7 @@ async fn a_change_that_opens_something_is_not_called_harmless() {
         ("config set topics.tagged_also_default true", "to the default topics"),
         ("config set topics.listed town", "other gateways see"),
         ("config set access.open_drafts true", "read all drafts"),
+        ("config set inbox.direct false", "sets inbox.direct to false"),
         ("config set topics.join town,den", "den is a private topic"),
         (&bring, "becomes an owner"),
         (&format!("{bring} --topic den"), "count as public"),

@@ -3,14 +3,17 @@
 
 mod preview;
 
+use std::path::Path;
+
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{Failure, GlobalArgs, Outcome, PreviewFlags, config_editor::ConfigEditor};
+use super::{
+    Failure, GlobalArgs, Outcome, PreviewFlags, config_editor::ConfigEditor, session, topic_names,
+};
 use crate::{
-    commands::{config_file::effect, topic::TopicList},
-    config::{Config, ConfigFile, toml_file::format_value},
-    gossip::TopicStatus,
+    commands::config_file::effect,
+    config::{Config, ConfigFile, system, toml_file::format_value},
     protocol::{TopicName, input},
 };
 
@@ -44,18 +47,23 @@ pub fn unset(args: &KeyArgs, global: &GlobalArgs) -> Outcome {
 }
 
 /// Refuses a new topic that was probably not meant as a name.
-fn check_new_topics(before: &Config, typed: &Value, joined: &[TopicStatus]) -> Outcome {
-    let is_known = |name: &TopicName| {
-        before.topics.join.contains(name) || joined.iter().any(|topic| topic.name == *name)
-    };
-
+fn check_new_topics(before: &Config, typed: &Value, data_dir: &Path) -> Outcome {
     let names: Vec<TopicName> = serde_json::from_value(typed.clone()).map_err(Failure::usage)?;
-    for name in names.iter().filter(|name| !is_known(name)) {
-        input::new_topic_name(name).map_err(|why| {
-            Failure::usage(format!("{why}\nif it really is a topic's name, add --force"))
-        })?;
+    for name in names.iter().filter(|name| !before.topics.join.contains(name)) {
+        if let Err(why) = input::new_topic_name(name)
+            && !(may_read_database(data_dir) && topic_names::was_used(name, data_dir))
+        {
+            return Err(Failure::usage(format!(
+                "{why}\nif it really is a topic's name, add --force"
+            )));
+        }
     }
     Ok(())
+}
+
+/// Root would create files beside a closed database that the service cannot use.
+fn may_read_database(data_dir: &Path) -> bool {
+    session::is_held(data_dir) || !system::is_foreign_to_root(data_dir)
 }
 
 /// Without a new value, removes the key.
@@ -73,21 +81,18 @@ fn change(args: &KeyArgs, new: Option<&SetArgs>, global: &GlobalArgs) -> Outcome
     let set_by = file.load()?.provenance.of(key).clone();
     let path = file.path().to_owned();
 
-    let mut joined = Vec::new();
-    if key == "topics.join" {
-        joined = editor.session.ask(&TopicList {}).map(|list| list.topics).unwrap_or_default();
-        if let Some(typed) = &value
-            && new.is_some_and(|new| !new.force)
-        {
-            check_new_topics(&before, typed, &joined)?;
-        }
+    if key == "topics.join"
+        && new.is_some_and(|new| !new.force)
+        && let Some(typed) = &value
+    {
+        check_new_topics(&before, typed, &loaded.data_dir)?;
     }
 
     let known = before.warnings();
     for warning in loaded.config.warnings().iter().filter(|warning| !known.contains(warning)) {
         eprintln!("warning: {warning}");
     }
-    let preview = preview::of_change(key, &before, &loaded, &joined)
+    let preview = preview::of_change(key, &before, &loaded)
         .note_if(set_by.overrides_file(), format!("that applies only to a start without {set_by}"));
     if !args.flags.announce(&preview)? {
         return Ok(());

@@ -34,7 +34,8 @@ pub(super) fn check_flags(sources: &Sources, data_dir: &Path) -> Result<(), Stri
     for name in sources.flags.topics.iter().flat_map(|text| TopicName::new(text)) {
         let checked = check_no_invite_file(name.as_str()).and(input::new_topic_name(&name));
         if let Err(why) = checked
-            && !is_known(&name, sources, data_dir)
+            && !is_configured(&name, sources)
+            && !was_used(&name, data_dir)
         {
             return Err(format!(
                 "--topic: {why}. If it really is a topic's name, put it into topics.join, or join it once with \
@@ -45,15 +46,17 @@ pub(super) fn check_flags(sources: &Sources, data_dir: &Path) -> Result<(), Stri
     Ok(())
 }
 
-/// Whether the name is configured, or this gateway may have used it before.
-fn is_known(name: &TopicName, sources: &Sources, data_dir: &Path) -> bool {
+fn is_configured(name: &TopicName, sources: &Sources) -> bool {
     let without_flags = Sources { flags: Flags::default(), ..sources.clone() };
-    let is_configured = config::one::<Vec<TopicName>>(&without_flags, "topics.join").contains(name);
+    config::one::<Vec<TopicName>>(&without_flags, "topics.join").contains(name)
+}
 
+/// Whether this gateway may have used the name before.
+pub(super) fn was_used(name: &TopicName, data_dir: &Path) -> bool {
     let earlier_flags = config::topics_of_starts(data_dir);
     let was_flag =
         earlier_flags.iter().flat_map(|text| TopicName::new(text)).any(|used| used == *name);
 
-    // The start itself reports a database that cannot be read.
-    is_configured || was_flag || store::may_know_topic(data_dir, name).unwrap_or(true)
+    // A start reports a database that cannot be read.
+    was_flag || store::may_know_topic(data_dir, name).unwrap_or(true)
 }

@@ -107,7 +107,7 @@ pub use readable_log::{ReadableLog, SeqSet};
 pub use start::StoreSetup;
 pub use tables::{
     follow_groups::FollowTable,
-    joined_topics::{JoinedTable, may_know_topic},
+    joined_topics::{JoinedTable, may_know_topic, private_topic_names},
     moderation::ModerationTable,
     peers::PeerTable,
     plugin_kv::{forget_plugin, undo_hiding},

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::may_read_database;
 use crate::{
     cli::retention,
     clock::unix_now,
@@ -10,24 +11,17 @@ use crate::{
         preview::{EventCount, Preview},
     },
     config::{self, Config, Loaded},
-    gossip::TopicStatus,
     pipeline::{budget::Pool, settings::Form},
-    protocol::PublicKey,
+    protocol::{PublicKey, TopicName},
     secrets::config::StoreChoice,
-    store::{EventSummary, RetentionForecast},
+    store::{self, EventSummary, RetentionForecast},
 };
 
 /// The settings on which retention and the size limit depend.
 const RETENTION_KEYS: [&str; 4] =
     ["storage.max_bytes", "storage.search", "relay.owners", "access.pubkeys"];
 
-/// `topics` are those that the gateway has joined.
-pub(super) fn of_change(
-    key: &str,
-    before: &Config,
-    after: &Loaded,
-    topics: &[TopicStatus],
-) -> Preview {
+pub(super) fn of_change(key: &str, before: &Config, after: &Loaded) -> Preview {
     let value_in =
         |config: &Config| key.split('.').fold(json!(config), |tree, name| tree[name].clone());
     let old = value_in(before);
@@ -42,7 +36,9 @@ pub(super) fn of_change(
     let mut preview = Preview::default();
     if old != new {
         preview.notes.extend(dropped_entries(&old, &new, form));
-        preview.notes.extend(new_audiences(before, &after.config, topics));
+        if ["topics.join", "topics.default"].contains(&key) {
+            preview.notes.extend(new_audiences(before, &after.config, &private_topics(after)));
+        }
         preview.notes.extend(effect_of(key, before, &after.config));
         preview.notes.extend(meaning_of(key));
         preview.notes.extend(over_budget(key, new.as_u64(), after));
@@ -86,12 +82,20 @@ fn dropped_entries(old: &Value, new: &Value, form: Option<&Form>) -> Option<Stri
     (!dropped.is_empty()).then(|| format!("no longer in the list: {}", joined(dropped)))
 }
 
-fn new_audiences(before: &Config, after: &Config, topics: &[TopicStatus]) -> Vec<String> {
+/// Those that commands have created or joined.
+fn private_topics(Loaded { data_dir, .. }: &Loaded) -> Vec<TopicName> {
+    if !may_read_database(data_dir) {
+        return Vec::new();
+    }
+    store::private_topic_names(data_dir).unwrap_or_default()
+}
+
+fn new_audiences(before: &Config, after: &Config, private: &[TopicName]) -> Vec<String> {
     let old = &before.topics;
     let new = &after.topics;
     let mut notes = Vec::new();
     for topic in &new.join {
-        if topics.iter().any(|joined| joined.private && joined.name == *topic) {
+        if private.contains(topic) {
             notes.push(format!(
                 "{topic} is a private topic here, and stays so; its entry has no effect"
             ));
@@ -166,9 +170,7 @@ fn over_budget(key: &str, max_bytes: Option<u64>, after: &Loaded) -> Option<Stri
 }
 
 fn forecast(loaded: &Loaded) -> Option<RetentionForecast> {
-    // Root would create files beside a closed database that the service cannot use.
-    let is_closed = !crate::cli::session::is_held(&loaded.data_dir);
-    if is_closed && config::system::is_foreign_to_root(&loaded.data_dir) {
+    if !may_read_database(&loaded.data_dir) {
         eprintln!(
             "to see what limits remove: sudo -u nostr-gateway nostr-gateway retention --dry-run"
         );

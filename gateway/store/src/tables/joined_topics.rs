@@ -41,6 +41,17 @@ pub fn may_know_topic(data_dir: &Path, name: &TopicName) -> Result<bool, StoreEr
     Ok(joined.exists([name.as_str()])? || query::topic_number(&connection, name)?.is_some())
 }
 
+/// The private topics in this data directory, also those that were left. Changes nothing. Blocks.
+///
+/// # Errors
+/// When there is no database, or it cannot be read.
+pub fn private_topic_names(data_dir: &Path) -> Result<Vec<TopicName>, StoreError> {
+    let connection = open::reader(&data_dir.join("gateway.db"))?;
+    let mut select = connection.prepare("SELECT name FROM private_topics")?;
+    let names: Vec<String> = select.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
+    Ok(names.iter().flat_map(|name| TopicName::new(name)).collect())
+}
+
 /// The tables `joined_topics` and `private_topics` of `gateway.db`.
 pub struct JoinedTable(pub(super) SmallTables);
 

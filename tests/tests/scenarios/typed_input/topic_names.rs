@@ -125,3 +125,15 @@ async fn a_link_in_angle_brackets_joins_its_topic() {
     stdout(&gateway, &format!("topic join <{link}>")).await;
     assert_eq!(joined(&gateway).await, ["birds", "town"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_set_knows_the_topics_of_a_stopped_gateway() {
+    let mut gateway = builder().start().await;
+    stdout(&gateway, "topic join notes.txt --force").await;
+    stdout(&gateway, "topic create den --private").await;
+    gateway.interrupt().await;
+
+    let preview = stdout(&gateway, "config set topics.join town,notes.txt,den --dry-run").await;
+    assert!(preview.contains("den is a private topic"), "{preview}");
+    assert!(preview.contains("notes.txt as a public topic"), "{preview}");
+}

@@ -11,6 +11,7 @@ mod storage;
 mod streams;
 pub mod support;
 mod topics;
+mod unsent;
 mod waiting;
 
 use nostr_gateway::pipeline::problems::ProblemCode;
@@ -77,12 +78,16 @@ table! {
     streams::a_stream_gets_its_topic => StreamStopped;
     streams::the_relay_of_a_stream_returns => StreamAway;
     streams::a_membership_is_renewed => StreamRefused;
-    streams::a_relay_stops_dropping_events => StreamRefused;
+    streams::a_relay_stops_dropping_events => StreamRefused, StreamUnsent;
     streams::a_single_refused_event_is_a_warning => StreamRefused;
     streams::a_crowded_second_is_dismissed => StreamIncomplete;
     #[ignore = "needs faketime"]
     streams::a_rate_limit_ends => StreamLagging;
     streams::a_timeline_gets_its_follow_list => FollowListMissing;
+
+    unsent::refused_events_are_retried_or_dismissed => StreamUnsent, StreamUnsent;
+    unsent::lost_events_are_retried_or_dismissed => RelayLostEvents, RelayLostEvents;
+    unsent::removed_events_are_dismissed => UnsentRemoved;
 
     plugins::a_plugin_is_mended => PluginDown, PluginUpdateRefused, PluginFailing;
     plugins::a_blocklist_gets_its_list => PluginIneffective, DownloadFailing;

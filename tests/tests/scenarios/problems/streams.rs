@@ -88,7 +88,7 @@ pub async fn a_membership_is_renewed() -> [Ended; 1] {
 }
 
 /// Each refusal is final, so nothing waits.
-pub async fn a_relay_stops_dropping_events() -> [Ended; 1] {
+pub async fn a_relay_stops_dropping_events() -> [Ended; 2] {
     let refusal = OnEvent::Refuse("pow: difficulty 20 is required".to_owned());
     let relay = ScriptedRelay::start(Script::on_event(refusal)).await;
     let gateway = builder("A").table(&stream("bridge", &relay.url(), "up", "")).start().await;
@@ -102,7 +102,11 @@ pub async fn a_relay_stops_dropping_events() -> [Ended; 1] {
     refused.run_command(&gateway).await;
     relay.change(|script| script.event = OnEvent::Store);
     client.publish_accepted(&note("four")).await;
-    [refused.ends(&gateway).await]
+    let refused = refused.ends_first(&gateway).await;
+
+    let mut unsent = listed(&gateway, ProblemCode::StreamUnsent, "bridge", "").await;
+    unsent.run_command(&gateway).await;
+    [refused, unsent.ends(&gateway).await]
 }
 
 pub async fn a_single_refused_event_is_a_warning() -> [Ended; 1] {

@@ -52,10 +52,16 @@ pub async fn listed(gateway: &Gateway, code: ProblemCode, subject: &str, words: 
 
 /// Waits for a problem with any subject, which must be serious.
 pub async fn listed_as_serious(gateway: &Gateway, code: ProblemCode) -> Listed {
+    let listed = listed_with_any_subject(gateway, code).await;
+    assert!(listed.problem.is_serious(), "{:?}", listed.problem);
+    listed
+}
+
+pub async fn listed_with_any_subject(gateway: &Gateway, code: ProblemCode) -> Listed {
     let what = format!("{} is listed", code.name());
     let problem =
         watch(gateway, &what, |all| all.iter().find(|one| one.code == code).cloned()).await;
-    assert!(problem.is_serious() && !problem.remedy.is_empty(), "{problem:?}");
+    assert!(!problem.remedy.is_empty(), "{problem:?}");
     Listed { problem, was_command_run: false }
 }
 

@@ -1,0 +1,171 @@
+//! Restores, repairs, limits, and the passing of time.
+
+use std::fs;
+
+use nostr_gateway_tests::{GatewayBuilder, RawClient, events, libfaketime, plugins::replace};
+use nostr_sdk::Keys;
+use serde_json::Value;
+
+use super::{
+    cell::{
+        Cell,
+        Fate::{Either, Sent, Withheld},
+        Mode, Way,
+    },
+    destination::{neighbor, readable},
+    support::{
+        DAY_S, assert_says, eventually, has_problem, keep_file, next_second, note, publish, run,
+        wait_for_problem, wait_until_visible,
+    },
+};
+
+/// The control. It also checks that the commands know what is owed.
+pub async fn nothing(cell: &mut Cell) {
+    cell.restart_in_stopped_mode().await;
+    let waiting = run(&cell.gateway, "waiting").await;
+    let retire = cell.gateway.command_after_edit(&["can-retire", "--json"]).await.stdout;
+    cell.check().await;
+
+    assert_says(&waiting, &cell.event("owed").id.to_hex());
+    for text in ["delivered", "unselected"] {
+        assert!(!waiting.contains(&cell.event(text).id.to_hex()), "{text:?} waits: {waiting:?}");
+    }
+
+    let retire: Value = serde_json::from_str(&retire).unwrap();
+    assert!(retire["can_retire"] == false, "can-retire overlooks the event: {retire}");
+    if !matches!(cell.way, Way::Topic | Way::Mail) {
+        assert!(retire["waiting_events"] == 1, "can-retire must count one event: {retire}");
+    }
+}
+
+pub async fn restore(cell: &mut Cell) {
+    run(&cell.gateway, "backup backup").await;
+    cell.write("after the backup", Sent).await;
+    cell.command("restore backup --force").await;
+    cell.check().await;
+}
+
+/// The gateway cannot know what the operator has kept back since the backup.
+pub async fn restore_into_empty_directory(cell: &mut Cell) {
+    let member = neighbor(&cell.gateway).await;
+    run(&cell.gateway, "backup backup --with-key").await;
+    cell.gateway.stop().await;
+    next_second().await;
+    let between = note("between backup and restore");
+    publish(&member.topic_url("town"), &between).await;
+    cell.expect(&between, Withheld);
+    next_second().await;
+
+    fs::remove_dir_all(cell.gateway.data_dir()).unwrap();
+    cell.resume_relay().await;
+    cell.command("restore backup").await;
+    wait_until_visible(&cell.gateway.url(), &between, true).await;
+    cell.check().await;
+
+    wait_for_problem(&cell.gateway, "stream_unsent").await;
+    run(&cell.gateway, "problem retry stream_unsent bridge").await;
+    cell.expect(&between, Sent);
+    cell.check().await;
+}
+
+pub async fn repair(cell: &mut Cell) {
+    cell.command("repair").await;
+    cell.check().await;
+}
+
+/// Adds a limit, which applies only after a restart.
+async fn limit(cell: &mut Cell, max_events: usize) {
+    cell.gateway.stop().await;
+    cell.append(&format!("[[retention]]\nkinds = [1, 1059]\nmax_events = {max_events}\n"));
+    cell.gateway.resume().await;
+}
+
+/// More events are owed than the limit allows. They arrive under the limit, or precede it in `Stopped`.
+pub async fn limit_below_owed(cell: &mut Cell) {
+    const MAX_EVENTS: usize = 4;
+    if cell.mode == Mode::Running {
+        limit(cell, MAX_EVENTS).await;
+    }
+
+    // Each event is the newest, so that the limit refuses none.
+    let mut owed = vec![cell.event("owed")];
+    for n in 0..MAX_EVENTS + 2 {
+        cell.clock_offset += 1;
+        owed.push(cell.write(&format!("owed {n}"), Sent).await);
+        if cell.way == Way::Outbox {
+            let filler = events::event(&Keys::generate(), 1, "filler", &[], cell.now());
+            publish(&cell.gateway.topic_url("town"), &filler).await;
+        }
+    }
+    cell.clock_offset += 1;
+    if cell.mode == Mode::Stopped {
+        limit(cell, MAX_EVENTS).await;
+    }
+    wait_until_visible(&cell.gateway.url(), &cell.event("unselected"), false).await;
+
+    // No limit removes an owner's events. Otherwise the newest one must remain beside the markers.
+    if cell.way != Way::Outbox {
+        owed.iter().rev().skip(1).for_each(|event| cell.expect(event, Either));
+    }
+    cell.check().await;
+
+    cell.gateway.resume().await;
+    let is_accounted_for = async || {
+        let received = cell.received().await;
+        events::ids(&owed).iter().all(|id| received.contains(id))
+            || has_problem(&cell.gateway, "unsent_removed").await
+    };
+    assert!(eventually(is_accounted_for).await, "lost in silence: unsent_removed is not listed");
+}
+
+/// The limit can be met with the delivered event, which is newer than an owed one.
+pub async fn limit_above_owed(cell: &mut Cell) {
+    let old = cell.sign("old and owed", cell.now() - 300);
+    cell.publish(&old, Sent).await;
+    limit(cell, 2).await;
+    let both = [old, cell.event("delivered")];
+    let mut client = RawClient::connect(&cell.url_of(&cell.gateway)).await;
+    let is_applied = async || readable(&mut client, &both).await.len() < 2;
+    assert!(eventually(is_applied).await, "the limit removes nothing");
+    assert!(!has_problem(&cell.gateway, "unsent_removed").await, "an owed event was removed");
+
+    // The markers must displace nothing.
+    cell.edit_file("max_events = 2", "max_events = 100").await;
+    cell.check().await;
+}
+
+/// In `Running`, the machine sleeps: the time of day jumps, and the monotonic clock does not.
+pub async fn month_off(cell: &mut Cell) {
+    let clock = cell.gateway.config_file().with_file_name("clock");
+    replace(&clock, b"+0\n");
+    let with_clock = |builder: GatewayBuilder| {
+        keep_file(builder)
+            .env("LD_PRELOAD", &libfaketime())
+            .env("FAKETIME_TIMESTAMP_FILE", clock.to_str().unwrap())
+            .env("FAKETIME_NO_CACHE", "1")
+            .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+            .env("FAKETIME_FORCE_MONOTONIC_FIX", "0")
+            .env("NO_FAKE_STAT", "1")
+    };
+    cell.gateway.stop().await;
+    cell.gateway.configure(with_clock);
+    if let Some(peer) = &mut cell.peer {
+        peer.configure(with_clock);
+    }
+    if cell.mode == Mode::Running {
+        cell.gateway.resume().await;
+    }
+
+    replace(&clock, format!("+{}\n", 31 * DAY_S).as_bytes());
+    cell.clock_offset = 31 * DAY_S;
+    cell.gateway.resume().await;
+
+    // An inbox refuses messages that are more than ten days old.
+    if cell.way == Way::Inbox {
+        cell.expect(&cell.event("owed"), Either);
+    }
+    cell.check().await;
+    if cell.way == Way::Inbox {
+        wait_for_problem(&cell.gateway, "delivery_failed").await;
+    }
+}

@@ -35,6 +35,7 @@ pub mod private_dht;
 pub mod problems;
 #[cfg(test)]
 mod reference;
+pub mod ways;
 
 pub use nostr_gateway_gossip as gossip;
 pub use nostr_gateway_pipeline::{self as pipeline, audit, metrics};

@@ -94,6 +94,8 @@ impl MemoryLog {
 }
 
 impl EventWriter for MemoryLog {
+    fn record_rejected(&self, _: nostr_gateway_protocol::EventId, _: String) {}
+
     fn related(&self, _: &Event, _: &Origin) -> Result<Related, StoreError> {
         Ok(Default::default())
     }

@@ -8,7 +8,7 @@
 use nostr_gateway_protocol::{Event, PublicKey, TopicName, kinds};
 use sha2::{Digest, Sha256};
 
-use crate::{Seq, hiding::Hidden};
+use crate::{Seq, hiding::Hidden, sending::KeptBack};
 
 /// Who an event is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -218,6 +218,8 @@ pub struct Reach {
     /// For a deletion request that is in no topic: the parties other than its author.
     pub parties: Vec<PublicKey>,
     pub hidden: Hidden,
+    /// Why no relay gets it. Only entries that are read from the database have this.
+    pub kept_back: Vec<KeptBack>,
 }
 
 /// Who had an event before.
@@ -247,6 +249,13 @@ impl Reach {
     }
 
     pub const fn after(previous: Previous, audience: Audience) -> Self {
-        Self { audience, previous, writer: None, parties: Vec::new(), hidden: Hidden::NOWHERE }
+        Self {
+            audience,
+            previous,
+            writer: None,
+            parties: Vec::new(),
+            hidden: Hidden::NOWHERE,
+            kept_back: Vec::new(),
+        }
     }
 }

@@ -117,7 +117,8 @@ pub trait HidingStore: Send + Sync + 'static {
     /// Returns the plugins that hide an event, and an empty name if the operator does.
     fn hiding_plugins(&self) -> Result<Vec<String>, StoreError>;
 
-    /// Undoes some of a plugin's decisions in one short commit. Returns how many; 0 if none is left.
+    /// Undoes some of a plugin's decisions in one short commit, and keeps their events back from relays. Returns how
+    /// many; 0 if none is left.
     fn undo_hiding(&self, plugin: &str) -> Result<u64, StoreError>;
 
     /// Shows all events of these authors.

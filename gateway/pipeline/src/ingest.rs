@@ -13,7 +13,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use nostr_gateway_protocol::{Event, OwnUrls, Reason, limits::Limits};
+use nostr_gateway_protocol::{Event, OwnUrls, Reason, TopicName, limits::Limits};
 use nostr_gateway_sys::{
     clock::unix_now,
     tasks::{self, OwnedTask},
@@ -106,6 +106,11 @@ impl Ingest {
     /// The handle for recording events that are refused before they are submitted.
     pub const fn refusals(&self) -> &Refusals {
         &self.refusals
+    }
+
+    /// See [`EventWriter::record_confirmed`].
+    pub fn record_confirmed(&self, topic: &TopicName, seq: crate::Seq) {
+        self.writer.record_confirmed(topic.clone(), seq);
     }
 
     pub const fn budgets(&self) -> &Budgets {

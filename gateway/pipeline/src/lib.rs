@@ -81,6 +81,7 @@ mod routing;
 pub mod scan;
 mod scopes;
 pub mod secrets;
+pub mod sending;
 pub mod settings;
 pub mod sites;
 mod store_error;
@@ -130,5 +131,5 @@ pub use store_traits::{
     Removal, Scope, Seq, Span, TopicIds, Write, WriteOutcome,
 };
 pub use target::{SharingRule, Target};
-pub use upstream_store::{DroppedEvent, PublishCursor, Receipt, StreamRelay, UpstreamStore};
+pub use upstream_store::{Receipt, StreamRelay, UpstreamStore};
 pub use viewer::{Identity, Relation, Role, Viewer};

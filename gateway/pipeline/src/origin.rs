@@ -245,6 +245,11 @@ pub fn is_from_swarm(log_name: &str) -> bool {
     matches!(LoggedOrigin::parse(log_name), LoggedOrigin::Swarm { .. })
 }
 
+/// Whether a log name stands for a peer or another relay.
+pub fn is_fetched(log_name: &str) -> bool {
+    matches!(LoggedOrigin::parse(log_name), LoggedOrigin::Swarm { .. } | LoggedOrigin::Relay { .. })
+}
+
 /// Whether a log name stands for a client of this relay.
 pub fn is_from_client(log_name: &str) -> bool {
     LoggedOrigin::parse(log_name) == LoggedOrigin::Client

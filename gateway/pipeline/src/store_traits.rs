@@ -230,6 +230,15 @@ pub trait EventWriter: Send + Sync + 'static {
     /// Records that this event is not stored, so that it is not fetched while the cause holds. Never blocks;
     /// the record is dropped when the queue is full.
     fn record_discarded(&self, event: &VerifiedEvent, discard: Discard);
+
+    /// Records that a plugin has rejected a relay's event, so that turning it off sends that to no other relay. Never
+    /// blocks.
+    fn record_rejected(&self, id: EventId, plugin: String);
+
+    /// Records that another member has the events of a topic up to this log position. Never blocks.
+    fn record_confirmed(&self, topic: TopicName, seq: Seq) {
+        let _ = (topic, seq);
+    }
 }
 
 /// An entry of the event log: an event was stored, or a stored event was added to a topic, became public or was

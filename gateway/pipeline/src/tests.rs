@@ -34,6 +34,8 @@ struct Quick {
 }
 
 impl EventWriter for Quick {
+    fn record_rejected(&self, _: nostr_gateway_protocol::EventId, _: String) {}
+
     fn related(&self, _: &Event, _: &Origin) -> Result<Related, StoreError> {
         Ok(Default::default())
     }

@@ -5,16 +5,12 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, PublicKey};
 
-use super::{Seq, Span, StoreError};
+use super::{Span, StoreError};
 
-/// Limit on saved cursors in each direction, over all streams. A timeline has eight or more for each relay.
+/// Limit on saved cursors of backfills, over all streams. A timeline has eight or more for each relay.
 pub const MAX_CURSORS: usize = 131_072;
 /// Limit on the saved spans of one query; beyond it, the oldest are deleted.
 pub const MAX_SPANS: usize = 16;
-/// Limit on the dropped events that are recorded for one stream.
-pub const MAX_DROPPED: usize = 100;
-/// Limit on the length of a saved reason, in characters.
-pub const MAX_REASON: usize = 200;
 
 /// One relay of one stream. The URL is normalized with [`nostr_gateway_protocol::normal_url`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -26,30 +22,6 @@ pub struct StreamRelay {
 /// Identifies a query of a stream, or a part of it: a fingerprint of the filter or the authors. When it
 /// changes, the backfill starts over.
 pub type QueryPartId = u64;
-
-/// How far the event log was sent to a relay.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PublishCursor {
-    /// Every event up to here was acknowledged, or did not have to be sent.
-    pub seq: Seq,
-    /// The head of the log when the stream started with this relay.
-    pub started_at: Seq,
-    /// Of the events stored up to `started_at`, only those created since this Unix time are sent.
-    pub since: u64,
-    /// The latest Unix time at which it was saved. One in the future shows that the clock was set back.
-    pub saved_at: u64,
-}
-
-/// An event that a relay rejected, or that was not sent because the relay would reject it.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct DroppedEvent {
-    pub url: Arc<str>,
-    pub id: EventId,
-    /// Unix seconds.
-    pub at: u64,
-    /// The relay's text, at most [`MAX_REASON`] characters.
-    pub reason: String,
-}
 
 /// A relay's answer to an event that a client published here.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,20 +74,6 @@ pub trait UpstreamStore: Send + Sync + 'static {
         fingerprint: u64,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
-    fn publish_cursor(
-        &self,
-        of: StreamRelay,
-    ) -> BoxFuture<'_, Result<Option<PublishCursor>, StoreError>>;
-
-    /// Saves the cursor and records events that were dropped. If there are too many for the stream, the
-    /// oldest records are deleted.
-    fn save_publish_cursor(
-        &self,
-        of: StreamRelay,
-        cursor: PublishCursor,
-        dropped: Vec<DroppedEvent>,
-    ) -> BoxFuture<'_, Result<(), StoreError>>;
-
     /// Records answers of a relay, for `nostr-gateway where`.
     fn save_receipts(
         &self,
@@ -165,9 +123,6 @@ pub trait UpstreamStore: Send + Sync + 'static {
         ids: Vec<EventId>,
         before: u64,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
-
-    /// Loads the dropped events of a stream, newest first.
-    fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>>;
 
     /// Loads the streams that the operator paused, with the start of the pause in Unix seconds.
     fn paused(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>>;

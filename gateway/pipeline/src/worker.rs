@@ -66,9 +66,16 @@ impl Shared {
         reason: DiscardReason,
         plugin: Option<String>,
     ) {
-        if let Some(discard) = discard_of(way, reason, plugin)
-            && event.class() != kinds::Class::Ephemeral
+        if event.class() == kinds::Class::Ephemeral {
+            return;
+        }
+
+        if let (crate::Origin::Upstream { .. }, DiscardReason::Rejected, Some(plugin)) =
+            (&way.origin, reason, &plugin)
         {
+            self.writer.record_rejected(event.id, plugin.clone());
+        }
+        if let Some(discard) = discard_of(way, reason, plugin) {
             self.writer.record_discarded(event, discard);
         }
     }

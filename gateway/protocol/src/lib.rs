@@ -66,7 +66,7 @@ pub use event::{
 pub use filter::{Filter, FilterError};
 pub use network::{Network, is_global};
 pub use reason::{Prefix, Reason};
-pub use relay_url::{OwnUrls, is_onion, normal_url};
+pub use relay_url::{OwnUrls, has_final_slash, is_onion, normal_url};
 pub use search::Search;
 pub use topic::{TopicName, TopicNameError};
 

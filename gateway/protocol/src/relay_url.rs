@@ -28,6 +28,15 @@ pub fn normal_url(url: &str) -> Option<String> {
     })
 }
 
+/// Whether the URL has a path from which [`normal_url`] removes a slash, as with `wss://example.org/relay/`.
+pub fn has_final_slash(url: &str) -> bool {
+    Url::parse(url.trim()).is_ok_and(|url| {
+        url.query().is_none()
+            && url.path().ends_with('/')
+            && !url.path().trim_matches('/').is_empty()
+    })
+}
+
 /// Whether a host name is one of Tor, which must not go to DNS (RFC 7686).
 pub fn is_onion(host: &str) -> bool {
     host.trim_end_matches('.').to_ascii_lowercase().ends_with(".onion")

@@ -4,7 +4,7 @@
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -29,7 +29,8 @@ use crate::{
     store::{Store, StoreSetup, refusals::RefusalLog},
     tasks::{self, Tasks},
     upstream::{
-        EgressPolicy, RelayClientOptions, Relays, one_time_sync::SyncServices, relays::ProxyRules,
+        EgressPolicy, RelayClientOptions, Relays, UpstreamConfig, one_time_sync::SyncServices,
+        relays::ProxyRules,
     },
 };
 
@@ -57,6 +58,8 @@ pub struct GatewayCore {
     pub egress: Arc<EgressPolicy>,
     /// `discovery.peers`, for commands without a running gateway.
     pub configured_peers: Arc<[String]>,
+    /// The streams at the start, for the same commands.
+    pub configured_streams: Arc<[UpstreamConfig]>,
 }
 
 /// What the parts do once they are started.
@@ -143,6 +146,7 @@ impl GatewayCore {
         let egress = Arc::new(EgressPolicy::new(plugins.clone()));
         let relays = Relays::new(Arc::new(store.upstream_tables()), egress.clone());
         Ok(Self {
+            configured_streams: config.upstream.as_slice().into(),
             configured_peers: config.discovery.peers.as_slice().into(),
             store,
             rights,
@@ -178,7 +182,14 @@ impl GatewayCore {
     /// What a single synchronization with a relay needs.
     pub fn sync_services(&self) -> SyncServices {
         let Self { ingest, store, private, client_options, relays, .. } = self.clone();
-        SyncServices { ingest, reader: store, private, options: client_options, relays }
+        SyncServices {
+            ingest,
+            reader: store.clone(),
+            sending: store,
+            private,
+            options: client_options,
+            relays,
+        }
     }
 
     /// Stops visits to relays, the pipeline, which answers the events in flight, and then the plugins.
@@ -262,11 +273,18 @@ struct RulesFingerprint {
     settings: u64,
     plugins: PathBuf,
     grants: PathBuf,
+    /// Weak, because the chain keeps this for its changes.
+    chain: Weak<PluginChain>,
     store: Arc<Store>,
 }
 
 impl RulesFingerprint {
-    fn new(config: &Config, data_dir: &DataDir, store: Arc<Store>) -> Self {
+    fn new(
+        config: &Config,
+        data_dir: &DataDir,
+        store: Arc<Store>,
+        chain: &Arc<PluginChain>,
+    ) -> Self {
         let mut hash = DefaultHasher::new();
         // A new version may decide differently.
         let version = env!("CARGO_PKG_VERSION");
@@ -274,7 +292,7 @@ impl RulesFingerprint {
         format!("{settings:?}").hash(&mut hash);
         let (plugins, _) = plugins::dir(&config.plugins, data_dir.path());
         let grants = data_dir.path().join(plugins::package::grants::FILE_NAME);
-        Self { settings: hash.finish(), plugins, grants, store }
+        Self { settings: hash.finish(), plugins, grants, chain: Arc::downgrade(chain), store }
     }
 
     /// Adds the current plugins and grants to the fingerprint and saves it in the database. Blocks.
@@ -284,7 +302,11 @@ impl RulesFingerprint {
         plugins::fingerprint(&self.plugins).hash(&mut hash);
         // Not a live database: `grants.toml`.
         std::fs::read(&self.grants).unwrap_or_default().hash(&mut hash);
-        let saved = self.store.set_rules_fingerprint(hash.finish().cast_signed());
+
+        let Some(chain) = self.chain.upgrade() else { return Ok(()) };
+        let enforced = chain.enforced();
+        enforced.hash(&mut hash);
+        let saved = self.store.set_rules_fingerprint(hash.finish().cast_signed(), enforced);
         saved.context("cannot save the fingerprint of the rules")
     }
 }
@@ -317,7 +339,7 @@ async fn apply_rules(
     store: &Arc<Store>,
     plugins: &Arc<PluginChain>,
 ) -> anyhow::Result<impl Fn(&dyn Fn()) + Send + use<>> {
-    let rules = RulesFingerprint::new(config, data_dir, store.clone());
+    let rules = RulesFingerprint::new(config, data_dir, store.clone(), plugins);
     let fingerprint = rules.clone();
     let keep_lists =
         used_lists_updater(plugins.dir().to_owned(), data_dir.path().to_owned(), store.budgets());

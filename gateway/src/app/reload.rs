@@ -217,7 +217,8 @@ impl Reload {
         for warning in started.filter_map(stream_warning) {
             tracing::warn!("{warning}");
         }
-        Ok(Reloaded { file: loaded.file, applied, needs_restart, notes: [effects, slips].concat() })
+        let notes = [effects, slips, applied.left_unsent.clone()].concat();
+        Ok(Reloaded { file: loaded.file, applied, needs_restart, notes })
     }
 
     /// Returns the configuration that the gateway would use after a restart. Changes nothing.

@@ -282,6 +282,7 @@ impl<'a> Startup<'a> {
                 options: local.client_options.clone(),
                 reader: store.clone(),
                 store: upstream_store.clone(),
+                sending: store.clone(),
                 follows: Arc::new(store.follow_groups()),
                 own_urls: own_urls.clone(),
                 relays: local.relays.clone(),

@@ -19,6 +19,7 @@ use crate::{
         access::AccessList,
         backup::{Backup, Copied, Restore},
         topic::TopicList,
+        upstream::KeptBackList,
     },
     data_dir::replace,
     protocol::TopicName,
@@ -80,7 +81,21 @@ pub fn restore(Printed { mut command, output }: Printed<Restore>, global: &Globa
         &configuration::restore(&ConfigEditor::find(global)?, &command, &restored),
         output,
     )?;
+    print_kept_back(&session, output)?;
     print_access(&session, output)
+}
+
+/// Prints what the restore has brought back that streams do not send. It has succeeded, even if this fails.
+fn print_kept_back(session: &Session, output: Output) -> Outcome {
+    let Ok(kept_back) = session.ask(&KeptBackList {}) else { return Ok(()) };
+    let mut text = String::from_iter(
+        kept_back.lines.iter().map(|line| format!("kept back from relays: {line}\n")),
+    );
+    if kept_back.is_in_doubt {
+        text += "what was banned or hidden since the backup is not known, so streams keep back what they fetch of that \
+                 time; repeat those bans, and then send the rest with `nostr-gateway problem retry stream_unsent`\n";
+    }
+    print_remark(&text, output)
 }
 
 /// Prints who has access after the restore. That has succeeded, even if this fails.
@@ -140,7 +155,9 @@ fn restore_files(
     }
     printed?;
     drop(locked);
-    print_access(&Session::open_for::<AccessList>(global)?, output)
+    let session = Session::open_for::<AccessList>(global)?;
+    print_kept_back(&session, output)?;
+    print_access(&session, output)
 }
 
 fn warn_of_pause(topic: &TopicName) {

@@ -366,6 +366,7 @@ impl ImportTotals {
         counts.touched.add(more.touched);
         counts.expired += more.expired;
         counts.isolated += more.isolated;
+        counts.kept_back += more.kept_back;
         counts.not_joined.add(more.not_joined.events, more.not_joined.topics);
         counts.refused += more.refused;
         more.reasons.into_iter().for_each(|(reason, times)| counts.count(reason, times));
@@ -390,6 +391,7 @@ impl ImportTotals {
             "known": self.counts.known,
             "expired": self.counts.expired,
             "isolated": self.counts.isolated,
+            "kept_back": self.counts.kept_back,
             "not_joined": self.counts.not_joined,
             "refused": self.counts.refused,
             "refused_before": self.refused_before,
@@ -405,6 +407,15 @@ impl ImportTotals {
         text += &reasons(&self.counts.reasons);
         if let Some((line, reason)) = &self.first {
             text.push_str(&format!("first refused: {}:{line}: {reason}\n", file.display()));
+        }
+        if self.counts.kept_back > 0 {
+            let cause = crate::pipeline::sending::KeptBackCause::Import;
+            text += &format!(
+                "kept back from relays: {}, {}; `{}` sends them\n",
+                self.counts.kept_back,
+                cause.text(),
+                cause.command()
+            );
         }
         if self.counts.isolated > 0 {
             text.push_str(&format!(

@@ -21,6 +21,7 @@ use super::{Failure, GlobalArgs, Outcome, Output, PreviewFlags, Session, session
 use crate::{
     audit::{Actor, Audit},
     commands::{
+        hiding::Hidden,
         plugin::{
             PluginForget, PluginLift, PluginList, PluginLog, PluginRescan, PluginShow, Plugins,
             choices::VersionChange, details, requirements, state, table_of,
@@ -28,6 +29,7 @@ use crate::{
         preview::Preview,
     },
     permissions::Trust,
+    pipeline::sending::KeptBackCause,
     plugins::{
         self, ManifestSummary, PluginDetails, PluginState,
         package::{
@@ -38,6 +40,7 @@ use crate::{
             manifest::Capability,
         },
     },
+    plural::pluralize,
     store,
 };
 
@@ -309,10 +312,11 @@ impl PluginDirs {
                 !keep_data,
                 "its stored data and downloads are deleted, too; `plugin disable` keeps all",
             )
-            .note("what it hides is shown again, and streams may send that")
+            .note("what it hides is shown again, but kept back from relays")
     }
 
     fn remove(&self, id: &str, keep_data: bool) -> Result<CommandOutput, CommandFailure> {
+        let hidden = self.count_hidden(id);
         if self.is_locked_by_program(id) {
             self.change(id, GrantChange::Disable)?;
             self.rescan(None)?;
@@ -324,6 +328,7 @@ impl PluginDirs {
         let details = json!({ "id": id, "keep_data": keep_data });
         Audit::new(&self.data_dir).record(Actor::Operator, "plugin_remove", details);
         self.change(id, GrantChange::Forget)?;
+        let kept_back = self.show_hidden(id, hidden);
         self.rescan(Some(&folder))?;
         if !keep_data {
             // Most plugins have none.
@@ -340,7 +345,7 @@ impl PluginDirs {
         };
         Ok(CommandOutput {
             json: json!({ "id": id, "folder": folder, "kept_data": keep_data }),
-            text,
+            text: text + &kept_back,
         })
     }
 
@@ -359,20 +364,45 @@ impl PluginDirs {
 
     fn disable(&self, id: &str) -> Result<CommandOutput, CommandFailure> {
         self.require(id)?;
+        let hidden = self.count_hidden(id);
         self.change(id, GrantChange::Disable)?;
-        self.after(id, None, format!("{id} is disabled and no longer checks events\n"))
+        let kept_back = self.show_hidden(id, hidden);
+        self.after(id, None, format!("{id} is disabled and no longer checks events\n{kept_back}"))
     }
 
     fn change(&self, id: &str, change: GrantChange<'_>) -> Result<(), CommandFailure> {
         grant_changes::change(&self.data_dir, Actor::Operator, id, change)?;
-        // The next start would not notice it if the plugin is enabled or added again by then.
-        if self.running.is_none()
-            && !matches!(change, GrantChange::Enable(_))
-            && let Err(error) = store::undo_hiding(&self.data_dir, id)
-        {
-            eprintln!("warning: what {id} has hidden is shown only at the next start: {error}");
-        }
         Ok(())
+    }
+
+    /// The events that a plugin hides in the running gateway.
+    fn count_hidden(&self, id: &str) -> u64 {
+        let list =
+            Hidden { topic: None, plugin: Some(id.to_owned()), limit: Some(1), before: None };
+        self.running
+            .as_ref()
+            .and_then(|session| session.ask(&list).ok())
+            .map_or(0, |list| list.total)
+    }
+
+    /// Returns what becomes of the events that a plugin has kept out, now that it is off.
+    fn show_hidden(&self, id: &str, mut hidden: u64) -> String {
+        // The next start would not notice it if the plugin is enabled or added again by then.
+        if self.running.is_none() {
+            match store::undo_hiding(&self.data_dir, id) {
+                Ok(events) => hidden = events,
+                Err(error) => eprintln!(
+                    "warning: what {id} has hidden is shown only at the next start: {error}"
+                ),
+            }
+        }
+
+        let shown = pluralize(hidden, "hidden event is", "hidden events are");
+        let shown = if hidden > 0 { format!("{shown} shown again; ") } else { String::new() };
+        let command = KeptBackCause::Plugin(id.to_owned()).command();
+        format!(
+            "{shown}what it has hidden or rejected is kept back from relays until you run `{command}`\n"
+        )
     }
 
     /// Windows cannot rename or delete the working directory of a process.

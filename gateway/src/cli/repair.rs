@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// What the loss of rows in these tables means to the operator.
-const CONSEQUENCES: [(&[&str], &str); 8] = [
+const CONSEQUENCES: [(&[&str], &str); 9] = [
     (
         &["private_topics"],
         "private topics may be missing: check `topic list` before clients write to them",
@@ -30,6 +30,10 @@ const CONSEQUENCES: [(&[&str], &str); 8] = [
         "answers to private events that were removed may no longer stay private",
     ),
     (&["hidden"], "events that were hidden may be shown again"),
+    (
+        &["upstream_up", "upstream_dropped"],
+        "streams may have forgotten what they owe: compare with `sync URL --direction up --dry-run`",
+    ),
     (&["upstream_paused"], "paused streams may run again: check `upstream list`"),
 ];
 
@@ -87,6 +91,10 @@ fn text(repaired: &Repaired) -> String {
         if damaged_tables.iter().any(|table| tables.contains(&table.as_str())) {
             lines.push(consequence.to_owned());
         }
+    }
+    if repaired.is_sending_in_doubt {
+        lines.push("streams keep back what they have not sent of the time before the repair; check `banned` and `hidden`, \
+             and then send it with `nostr-gateway problem retry stream_unsent`".to_owned());
     }
     if !lost_private_topics.is_empty() {
         lines.push(format!(

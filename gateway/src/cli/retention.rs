@@ -12,7 +12,7 @@ use super::{Failure, GlobalArgs, Outcome, Output, print};
 use crate::{
     clock::unix_now,
     commands::preview::settings::limits_of,
-    commands::{format, topic::all_moderators},
+    commands::{format, preview::unsent_note, topic::all_moderators},
     config::{Config, Loaded},
     data_dir::{DataDir, DataDirError, replace},
     plugins,
@@ -141,6 +141,7 @@ fn to_json(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Valu
     };
     json!({
         "at": now,
+        "unsent": forecast.unsent,
         "stored": { "events": forecast.stored_events, "bytes": forecast.stored_bytes },
         "removed": total(causes),
         "causes": causes.iter().map(cause).collect::<Vec<_>>(),
@@ -164,6 +165,10 @@ fn to_text(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Stri
     if causes.len() == 1 {
         text += "no [[retention]] rule and no storage.max_bytes is set\n";
     }
+    if forecast.unsent > 0 {
+        text += &format!("{}\n", unsent_note(forecast.unsent));
+    }
+
     let removed = total(causes);
     text + &format!(
         "would remove {} of {}, {} of {} of JSON; nothing was changed\n",

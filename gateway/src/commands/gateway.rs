@@ -23,7 +23,7 @@ use crate::{
     protocol::{PublicKey, TopicName},
     relay::Moderator,
     store::{Store, refusals::RefusalLog},
-    upstream::Streams,
+    upstream::{SavedStreams, StreamError, Streams, UpstreamConfig},
 };
 
 pub struct Gateway {
@@ -116,6 +116,24 @@ impl Gateway {
 
     pub(super) fn running(&self) -> Result<&Running, CommandError> {
         present(&self.running)
+    }
+
+    pub(super) fn saved_streams(&self) -> SavedStreams<'_> {
+        SavedStreams { reader: &*self.store, store: &*self.store, private: &self.private }
+    }
+
+    pub(super) fn configured_streams(&self) -> Result<Vec<UpstreamConfig>, CommandError> {
+        Ok(match &self.running {
+            Some(running) => {
+                running.streams.all().into_iter().map(|(config, _)| (*config).clone()).collect()
+            }
+            None => self.core()?.configured_streams.to_vec(),
+        })
+    }
+
+    pub(super) fn configured_stream(&self, name: &str) -> Result<UpstreamConfig, CommandError> {
+        let found = self.configured_streams()?.into_iter().find(|stream| stream.name == name);
+        Ok(found.ok_or_else(|| StreamError::Unknown(name.to_owned()))?)
     }
 
     pub(super) fn gossip(&self) -> Result<&Gossip, CommandError> {

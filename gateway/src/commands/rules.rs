@@ -22,6 +22,7 @@ use crate::{
     plural::pluralize,
     protocol::{EventId, Network, PublicKey},
     relay::{MAX_REASON, RuleTarget},
+    store::Release,
 };
 
 const FIELDS: &str = "one of `key`, `event`, `address`; for `ban` and `unban` also `peer`, or `key_or_peer`: 64 hex digits of either [`reason`]";
@@ -243,7 +244,14 @@ impl Command for Unban {
             moderator.unban(gateway.actor, target).await?;
             fetch_mail_again(gateway).await?;
         }
-        Ok(Changed::new(gateway, target, !is_banned && !was_dropped))
+
+        // A restore may have ended the ban, and still keeps its events from relays.
+        let released = match target {
+            RuleTarget::Key(key) => gateway.store.release(Release::Author(key)).await?,
+            RuleTarget::Event(id) => gateway.store.release(Release::Event(id)).await?,
+            RuleTarget::Address(_) | RuleTarget::Peer(_) => 0,
+        };
+        Ok(Changed::new(gateway, target, !is_banned && !was_dropped && released == 0))
     }
 
     fn audit(&self, _: Option<&Changed>) -> Audited {

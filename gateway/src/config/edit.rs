@@ -25,6 +25,18 @@ pub struct ConfigFile {
     is_valid_without_flags: bool,
 }
 
+/// A flag adds no stream that the file has, so it would add this one as soon as the file's is changed.
+fn also_set_by_flag(name: &str) -> EditError {
+    EditError::Invalid(format!(
+        "the stream {name} is also set by a flag or variable; restart the gateway without that, or pause the stream"
+    ))
+}
+
+/// The name for a new stream with this relay, beside the streams of these names.
+pub fn free_stream_name(url: &str, taken: impl Iterator<Item = String>) -> String {
+    layers::free_name(url, &BTreeSet::from_iter(taken.chain([SYNC_NAME.to_owned()])))
+}
+
 impl ConfigFile {
     /// Reads the file of these sources, which may be missing or have wrong values. Blocks.
     ///
@@ -85,7 +97,7 @@ impl ConfigFile {
     /// When the configuration is invalid.
     pub fn free_stream_name(&self, url: &str) -> Result<String, EditError> {
         let names = self.load()?.config.upstream.into_iter().map(|stream| stream.name);
-        Ok(layers::free_name(url, &BTreeSet::from_iter(names.chain([SYNC_NAME.to_owned()]))))
+        Ok(free_stream_name(url, names))
     }
 
     /// Lists a topic, so that streams may use it. Returns whether it was added to `topics.join`.
@@ -157,23 +169,21 @@ impl ConfigFile {
 
     /// Sets keys of an `[[upstream]]`, and keeps its other keys.
     pub fn change_stream(&mut self, name: &str, keys: &[(&str, Value)]) -> Result<(), EditError> {
-        let streams = self.toml.get(&["upstream"]).unwrap_or_default();
-        let old = streams.as_array().into_iter().flatten().find(|stream| stream["name"] == name);
-        let mut all = keys.to_vec();
-        for (key, value) in old.and_then(Value::as_object).into_iter().flatten() {
-            if key != "name" && keys.iter().all(|(changed, _)| changed != key) {
-                all.push((key, value.clone()));
-            }
+        let missing = || EditError::Invalid(format!("the file has no stream {name}"));
+        let index = self.index_of_stream(name)?.ok_or_else(missing)?;
+        let before = self.load()?.config.upstream.len();
+        for (key, value) in keys {
+            self.toml.set_in_table("upstream", index, key, value)?;
         }
-        self.remove_stream(name)?;
-        self.add_stream(name, &all)
+
+        if self.load()?.config.upstream.len() > before {
+            return Err(also_set_by_flag(name));
+        }
+        Ok(())
     }
 
-    /// Removes an `[[upstream]]`. Returns whether there was one with this name.
-    ///
-    /// # Errors
-    /// When it comes from a flag or variable.
-    pub fn remove_stream(&mut self, name: &str) -> Result<bool, EditError> {
+    /// The place of a stream in the file. Fails if a flag or variable sets it instead.
+    fn index_of_stream(&self, name: &str) -> Result<Option<usize>, EditError> {
         // Removing a stream may be the way to mend an invalid file.
         if let Ok(Some(set_by)) = self.stream(name)
             && set_by.overrides_file()
@@ -184,18 +194,21 @@ impl ConfigFile {
             )));
         }
         let streams = self.toml.get(&["upstream"]).unwrap_or_default();
-        let index = streams.as_array().into_iter().flatten().position(|s| s["name"] == name);
-        let Some(index) = index else { return Ok(false) };
+        Ok(streams.as_array().into_iter().flatten().position(|stream| stream["name"] == name))
+    }
+
+    /// Removes an `[[upstream]]`. Returns whether there was one with this name.
+    ///
+    /// # Errors
+    /// When it comes from a flag or variable.
+    pub fn remove_stream(&mut self, name: &str) -> Result<bool, EditError> {
+        let Some(index) = self.index_of_stream(name)? else { return Ok(false) };
         let count = |file: &Self| file.load().ok().map(|loaded| loaded.config.upstream.len());
         let before = count(self);
         self.toml.remove_table("upstream", index)?;
 
-        // A flag adds no stream that the file has, so it would add this one now.
         if before.is_some() && count(self) >= before {
-            return Err(EditError::Invalid(format!(
-                "the stream {name} is also set by a flag or variable; restart the gateway without that, or pause \
-                 the stream"
-            )));
+            return Err(also_set_by_flag(name));
         }
         Ok(true)
     }

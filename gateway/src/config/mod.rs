@@ -47,7 +47,7 @@ use crate::{
     upstream::config::{UpstreamConfig, UpstreamProxyConfig, UpstreamTlsConfig},
 };
 pub use differences::needing_restart;
-pub use edit::ConfigFile;
+pub use edit::{ConfigFile, free_stream_name};
 pub use errors::{ConfigError, ConfigErrors, Problem};
 pub use keys::definition_of;
 pub use last_start::is_same_file;

@@ -37,13 +37,14 @@ use crate::{
     store::Store,
     tasks::Tasks,
     upstream::{Streams, follow::AddressRules, one_time_sync::SyncServices},
+    ways::Ways,
 };
 use config::{InboxConfig, OutboxConfig};
 pub use inboxes::{INBOX_SECRETS, InboxStatus};
 pub use lists::{ListHistory, RestoredList};
 pub use problems::INBOXES;
 use relay_lists::address_rules;
-pub use report::{DeliveryStatus, EventLocation, OwnerStatus, SharingStatus, TopicReach};
+pub use report::{DeliveryStatus, EventLocation, OwnerStatus, SharingStatus};
 pub use waits::{WaitStatus, WaitingEvents};
 
 /// Settings and parts for [`OwnerService::start`].
@@ -113,6 +114,17 @@ impl Outbox {
 impl OwnerService {
     pub fn routing(&self) -> &Routing {
         &self.setup.routing
+    }
+
+    pub fn ways(&self) -> Ways {
+        let OwnerSetup { store, routing, gossip, files, streams, .. } = &self.setup;
+        Ways {
+            store: store.clone(),
+            routing: routing.clone(),
+            gossip: gossip.clone(),
+            files: files.clone(),
+            streams: streams.clone(),
+        }
     }
 
     /// Continues with the held events and deliveries of the last run.

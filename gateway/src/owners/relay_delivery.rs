@@ -36,8 +36,12 @@ impl OwnerService {
         let mut options = services.options.clone();
         options.only_global =
             !config.allow_private_relays && !discover_relays(config).contains(url);
+
+        // Inboxes often demand authentication with any key, and then judge an event by its author.
+        let relay = services.relays.get(url);
+        options.has_throwaway_key = purpose == Purpose::Delivery && relay.demands_auth();
         let access = Access { is_guest: true, ..Access::new(options) };
-        services.relays.get(url).connect(&access, purpose, &self.setup.tasks).await
+        relay.connect(&access, purpose, &self.setup.tasks).await
     }
 
     pub(super) async fn send_to_relay(
@@ -45,6 +49,7 @@ impl OwnerService {
         to: &Destination,
         events: &[LocatedEvent],
     ) -> Result<(), Retry> {
+        let was_anonymous = !self.setup.relays.relays.get(&to.target).demands_auth();
         let relay = self
             .visit(&to.target, Purpose::Delivery)
             .await
@@ -64,6 +69,10 @@ impl OwnerService {
                     continue;
                 }
             };
+            if was_anonymous && relay.relay().demands_auth() {
+                return Err(retry(text, Duration::ZERO));
+            }
+
             if matches!(cause, Delay::Unclear(_) | Delay::ConnectionLost) {
                 self.setup.store.deliveries().count_attempt(id, to.clone()).await?;
             }
@@ -91,6 +100,7 @@ impl OwnerService {
             topics: stored.placement.topics.clone(),
             origin: stored.origin.clone(),
             priority: Priority::Owner,
+            is_of_owner: true,
         };
         let look_up = async {
             if is_outdated(&*self.setup.store, &stored.event).await? {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,15 +14,15 @@ use crate::{
     gossip::MailReach,
     pipeline::{
         Audience, ClientApp, LocalReason, Remark, StoreError,
-        files::named_by,
         rights::{Right, Source},
     },
-    protocol::{Event, EventId, PublicKey, TopicName},
+    protocol::{EventId, PublicKey, TopicName},
     store::owners::{
         client_facts::ClientFact,
+        deferred_sharing::LocatedEvent,
         deliveries::{Channel, Delivery, DeliveryState, Destination},
     },
-    upstream::StreamVerdict,
+    ways::{Details, Effort, StreamVerdict, TopicReach},
 };
 
 /// How long the status warns about a list that has shrunk.
@@ -98,25 +97,6 @@ pub struct WhyLocal {
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub struct TopicReach {
-    pub name: TopicName,
-    pub private: bool,
-    pub neighbors: usize,
-    /// Neighbors that have the event, and those that did not answer.
-    pub received: usize,
-    pub unknown: usize,
-    /// The files of the event that no neighbor has.
-    #[serde(default)]
-    pub files_lacking: u64,
-    /// Why a private topic sends nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub paused: Option<String>,
-    /// For each member with a mailbox, if this gateway has one.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub mail: Vec<MailReach>,
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct DeliveryStatus {
     pub id: EventId,
     pub by: Channel,
@@ -169,59 +149,75 @@ impl OwnerService {
     /// The topics, neighbors, relays and inboxes that have an event, or why it stayed here.
     /// If `is_brief`, neighbors and streams are left out.
     pub async fn locate(&self, id: EventId, is_brief: bool) -> Result<EventLocation, OwnerError> {
-        let mut waits = self.waits_in_store(Some(id)).await?;
+        let waits = self.holds(Some(id)).await?;
         let Some(stored) = self.setup.store.locate(id).await? else {
-            if !waits.is_empty() {
-                let waits = Vec::from_iter(waits.iter().map(WaitStatus::to_string)).join("\n");
-                let why = format!("the event {id} is not stored here yet\n{waits}");
-                return Err(OwnerError::Unknown(why));
-            }
-            return Err(OwnerError::Unknown(format!(
-                "the event {id} is not stored here: it never arrived, is ephemeral, or was refused, \
-                 replaced or deleted; see `nostr-gateway refused --id {id}`"
-            )));
+            return Err(OwnerError::Unknown(self.why_not_stored(id, &waits).await?));
         };
-        let peer = self.setup.store.deliverer_of(id).await?.map(|peer| peer.to_string());
-        let mut deliveries = self.setup.store.deliveries().of_event(id).await?;
-        deliveries.retain(|sent| {
-            sent.to.channel != Channel::Outbox || sent.state != DeliveryState::Delivered
-        });
-        let is_private = |name| self.setup.routing.private.contains(name);
-        // A topic may have become public since, and its members must not learn this id.
-        let (placement, audience) = (&stored.placement, stored.placement.audience);
-        let is_in = |name: &_| audience == Audience::Public || is_private(*name);
-        let names: Vec<_> = placement.topics.iter().filter(is_in).collect();
-        let probes: Vec<_> =
-            names.iter().map(|name| self.setup.gossip.neighbors_with(name, id)).collect();
-        let answers = if is_brief { vec![Vec::new(); names.len()] } else { join_all(probes).await };
-        let mut topics: Vec<_> = names
-            .iter()
-            .zip(answers)
-            .map(|(name, answers)| {
-                let count = |wanted| answers.iter().filter(|answer| **answer == wanted).count();
-                let (received, unknown) = (count(Some(true)), count(None));
-                TopicReach {
-                    name: (*name).clone(),
-                    private: is_private(name),
-                    neighbors: answers.len(),
-                    received,
-                    unknown,
-                    files_lacking: 0,
-                    paused: self.setup.routing.private.pause(name).map(str::to_owned),
-                    mail: Vec::new(),
-                }
-            })
-            .collect();
-        let files = named_by(&stored.event);
-        if !is_brief && !files.is_empty() {
-            for topic in topics.iter_mut().filter(|topic| topic.private) {
-                topic.files_lacking =
-                    self.setup.files.lacking_at_neighbors(&topic.name, &files).await;
+
+        let audience = stored.placement.audience;
+        let is_copy = matches!(audience, Audience::Local(reason) if reason != LocalReason::Barred);
+        let mut location = EventLocation {
+            id,
+            kind: stored.event.kind,
+            author: stored.event.pubkey.npub(),
+            audience: audience.name().to_owned(),
+            from: (!is_copy).then(|| stored.origin.to_string()),
+            peer: self.setup.store.deliverer_of(id).await?.map(|peer| peer.to_string()),
+            local: None,
+            topics: Vec::new(),
+            deliveries: Vec::new(),
+            streams: Vec::new(),
+            waits,
+        };
+
+        let effort = if is_brief { Effort::Brief } else { Effort::Full };
+        let mut mail = BTreeMap::<TopicName, Vec<MailReach>>::new();
+        for report in self.ways().standing(&stored, effort).await? {
+            location.waits.extend(report.owed(id).and_then(|owed| self.wait_of(owed)));
+            match report.details {
+                Details::Topic(reach) => location.topics.push(reach),
+                Details::Mail(topic, reach) => mail.entry(topic).or_default().push(reach),
+                Details::Stream(verdict) => location.streams.push(verdict),
+                Details::Delivery(delivery) => location.deliveries.push(describe(delivery)),
             }
         }
-        for topic in topics.iter_mut().filter(|topic| topic.private && !is_brief) {
-            topic.mail = self.mail_of(&stored.event, &topic.name).await?;
+        for topic in &mut location.topics {
+            topic.mail = mail.remove(&topic.name).unwrap_or_default();
         }
+
+        location.local = self.why_local(&stored, &location).await?;
+        Ok(location)
+    }
+
+    async fn why_not_stored(
+        &self,
+        id: EventId,
+        waits: &[WaitStatus],
+    ) -> Result<String, StoreError> {
+        if !waits.is_empty() {
+            let waits = Vec::from_iter(waits.iter().map(WaitStatus::to_string)).join("\n");
+            return Ok(format!("the event {id} is not stored here yet\n{waits}"));
+        }
+
+        let missed = self.setup.store.missed_by_removal(id).await?;
+        if !missed.is_empty() {
+            return Ok(format!("the event {id} is not stored here: {}", missed.join("; ")));
+        }
+        Ok(format!(
+            "the event {id} is not stored here: it never arrived, is ephemeral, or was refused, \
+             replaced or deleted; see `nostr-gateway refused --id {id}`"
+        ))
+    }
+
+    /// Why an event has no way out, if it has none.
+    async fn why_local(
+        &self,
+        stored: &LocatedEvent,
+        location: &EventLocation,
+    ) -> Result<Option<WhyLocal>, StoreError> {
+        let EventLocation { id, topics, deliveries, .. } = location;
+        let placement = &stored.placement;
+        let audience = placement.audience;
         let remark = Remark::of(&stored.event, placement, &self.setup.routing.private, unix_now());
         // The end of its deferral would not share it.
         let has_no_way_out = audience == Audience::Local(LocalReason::Held)
@@ -232,7 +228,7 @@ impl OwnerService {
                 .deferred_events()
                 .await?
                 .iter()
-                .any(|deferred| deferred.id == id && deferred.sharing.topics.is_empty());
+                .any(|deferred| deferred.id == *id && deferred.sharing.topics.is_empty());
         let local = match (remark, audience) {
             _ if !deliveries.is_empty() => None,
             // It may have been sent before the pause, which the topic's own line names.
@@ -251,42 +247,8 @@ impl OwnerService {
             _ if !topics.is_empty() || self.setup.streams.sends_events() => None,
             _ => Some(("no_topic", "neither routes nor plugins put it into a topic")),
         };
-        let is_copy = matches!(audience, Audience::Local(reason) if reason != LocalReason::Barred);
-        let mut streams =
-            if is_brief { Vec::new() } else { self.setup.streams.explain(&stored.event).await? };
-        streams.retain(|stream| deliveries.iter().all(|sent| sent.to.target != stream.url));
-        waits.extend(streams.iter().filter_map(|stream| WaitStatus::of_stream(id, stream)));
-        Ok(EventLocation {
-            waits,
-            streams,
-            id,
-            kind: stored.event.kind,
-            author: stored.event.pubkey.npub(),
-            audience: audience.name().to_owned(),
-            from: (!is_copy).then(|| stored.origin.to_string()),
-            peer,
-            local: local.map(|(reason, text)| WhyLocal {
-                reason: reason.to_owned(),
-                text: text.to_owned(),
-            }),
-            topics,
-            deliveries: deliveries.into_iter().map(describe).collect(),
-        })
-    }
-
-    async fn mail_of(
-        &self,
-        event: &Event,
-        topic: &TopicName,
-    ) -> Result<Vec<MailReach>, StoreError> {
-        let is_sent = self.setup.routing.private.way_out(topic).bars(event, unix_now()).is_none();
-        let Some(mailbox) = self.setup.gossip.mailbox(topic).ok().filter(|_| is_sent) else {
-            return Ok(Vec::new());
-        };
-        let names = self.setup.store.peer_names().await?.into_iter();
-        mailbox
-            .locate(event.id, &names.map(|(peer, name)| (peer.to_string(), name)).collect())
-            .await
+        Ok(local
+            .map(|(reason, text)| WhyLocal { reason: reason.to_owned(), text: text.to_owned() }))
     }
 
     /// The lists of an owner that have lately lost many entries.

@@ -1,7 +1,7 @@
 //! Describes what events wait for, since when, and what ends each wait.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
 };
 
@@ -15,19 +15,17 @@ use super::{
 use crate::{
     clock::unix_now,
     commands::format::duration,
-    pipeline::{Awaited, StoreError, problems::argument},
+    pipeline::{Awaited, StoreError, StreamRelay, problems::argument},
     protocol::{EventId, TopicName},
     store::{
         owners::deliveries::{Channel, DeliveryState, Destination},
         waiting::{Wait, WaitingEvent},
     },
-    upstream::StreamVerdict,
+    ways::{Owed, OwedEvent, Recipient},
 };
 
 /// For each queue, so that a full one hides no other. Further waits are only counted, and further failures left out.
 const MAX_LISTED: usize = 200;
-/// Streams have no rows, so their next log entries are examined, each with several queries.
-const MAX_STREAM_ENTRIES: usize = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -58,55 +56,42 @@ impl fmt::Display for WaitStatus {
     }
 }
 
-impl WaitStatus {
-    pub(super) fn of_stream(id: EventId, stream: &StreamVerdict) -> Option<Self> {
-        let StreamVerdict { name, url, pending_since, .. } = stream;
-        Some(Self {
-            id,
-            queue: Queue::Stream,
-            waits_for: format!("the stream {name} to send it to {url}"),
-            since: (*pending_since)?,
-            ends: format!(
-                "it is sent when the stream is not paused and the relay takes events: see `nostr-gateway upstream show {name}`"
-            ),
-        })
-    }
-}
-
 #[derive(Serialize, Deserialize)]
 pub struct WaitingEvents {
-    /// Of streams, it counts only the next events.
+    /// The waits in queues and streams.
     pub total: usize,
+    /// The search has stopped at a limit, so more may wait.
+    #[serde(default)]
+    pub is_partial: bool,
     /// Oldest first.
     pub events: Vec<WaitStatus>,
     /// The deliveries that have failed and were not dismissed, also to relays of other people. Newest first.
     pub failed: Vec<DeliveryStatus>,
-    /// Private topics keep no queue, so their events are not listed one by one.
+    /// Topics and their mail keep no queue, so their events are not among the others.
     #[serde(default)]
     pub topics: Vec<TopicWait>,
 }
 
-/// A private topic whose new events stay here for now.
+/// A topic whose new events stay here for now.
 #[derive(Serialize, Deserialize)]
 pub struct TopicWait {
     pub name: TopicName,
     pub reason: String,
+    #[serde(default)]
+    pub is_public: bool,
+    /// The first of the events that it owes.
+    #[serde(default)]
+    pub events: BTreeSet<EventId>,
 }
 
 impl OwnerService {
-    /// The events in all five queues.
+    /// The events that are held, or that a way out owes.
     pub async fn waiting(&self) -> Result<WaitingEvents, StoreError> {
-        let streams = &self.setup.streams;
-        let mut events = self.waits_in_store(None).await?;
-        for event in streams.next_events(MAX_STREAM_ENTRIES).await? {
-            // The cursor stays before an event that the relay has answered, while an earlier one is open.
-            let answers = self.setup.store.deliveries().of_event(event.id).await?;
-            let mut verdicts = streams.explain(&event).await?;
-            verdicts.retain(|stream| answers.iter().all(|answer| answer.to.target != stream.url));
-            events.extend(
-                verdicts.iter().filter_map(|stream| WaitStatus::of_stream(event.id, stream)),
-            );
-        }
+        let mut events = self.holds(None).await?;
+        let owed = self.ways().owed().await?;
+        let topics = self.by_topic(&owed);
+        events.extend(owed.events.into_iter().filter_map(|event| self.wait_of(event)));
+
         let total = events.len();
         events.sort_by_key(|event| event.since);
         let mut counts = HashMap::<Queue, usize>::new();
@@ -118,41 +103,75 @@ impl OwnerService {
         let mut failed = self.setup.store.deliveries().undelivered().await?;
         failed.retain(|delivery| delivery.state == DeliveryState::Failed);
         let failed = failed.into_iter().take(MAX_LISTED).map(describe).collect();
-        Ok(WaitingEvents { total, events, failed, topics: self.topic_waits().await? })
+        Ok(WaitingEvents { total, is_partial: owed.is_partial, events, failed, topics })
     }
 
-    /// The private topics that are paused, or whose mail has not left.
-    async fn topic_waits(&self) -> Result<Vec<TopicWait>, StoreError> {
-        let private = &self.setup.routing.private;
-        let mut waits = Vec::new();
-        for name in private.names().into_iter().filter(|name| private.is_joined(name)) {
-            if let Some(pause) = private.pause(&name) {
-                waits.push(TopicWait { name, reason: pause.to_owned() });
-            } else if let Ok(mailbox) = self.setup.gossip.mailbox(&name) {
-                let status = mailbox.status(&BTreeMap::new()).await?;
-                if status.waiting_mail().next().is_some() {
-                    waits.push(TopicWait { name, reason: status.summary });
-                }
+    /// Groups what topics and their mail owe by topic, under its first obstacle.
+    fn by_topic(&self, owed: &Owed) -> Vec<TopicWait> {
+        let mut topics = BTreeMap::new();
+        for (name, reason) in owed.obstacles.iter().cloned() {
+            let is_public = !self.setup.routing.private.contains(&name);
+            topics.entry(name.clone()).or_insert(TopicWait {
+                name,
+                reason,
+                is_public,
+                events: BTreeSet::new(),
+            });
+        }
+
+        for OwedEvent { id, to, .. } in &owed.events {
+            if let Recipient::Topic(name) | Recipient::Mail(name) = to
+                && let Some(topic) = topics.get_mut(name)
+                && topic.events.len() < MAX_LISTED
+            {
+                topic.events.insert(*id);
             }
         }
-        Ok(waits)
+        topics.into_values().collect()
     }
 
-    /// The waits of all events or of one, except for streams.
-    pub(super) async fn waits_in_store(
-        &self,
-        only: Option<EventId>,
-    ) -> Result<Vec<WaitStatus>, StoreError> {
+    /// `None` for topics and mail, which have lines of their own.
+    pub(super) fn wait_of(&self, OwedEvent { id, to, since }: OwedEvent) -> Option<WaitStatus> {
+        let Reason { queue, waits_for, ends } = match to {
+            Recipient::Topic(_) | Recipient::Mail(_) => return None,
+            Recipient::Delivery(to, detail) => self.delivery(&to, &detail),
+            Recipient::Stream(StreamRelay { stream, url }) => {
+                let sends = self
+                    .setup
+                    .streams
+                    .show(&stream)
+                    .is_none_or(|(config, _)| config.direction.is_up());
+                let ends = if sends {
+                    format!(
+                        "it is sent when the stream is not paused and the relay takes events: see `nostr-gateway upstream show {stream}`"
+                    )
+                } else {
+                    format!(
+                        "the stream only receives now; it is sent after `nostr-gateway upstream edit {stream} --direction both`"
+                    )
+                };
+                Reason {
+                    queue: Queue::Stream,
+                    waits_for: format!("the stream {stream} to send it to {url}"),
+                    ends,
+                }
+            }
+        };
+        Some(WaitStatus { id, queue, waits_for, since, ends })
+    }
+
+    /// The waits of all events or of one, before any way out may take them.
+    pub async fn holds(&self, only: Option<EventId>) -> Result<Vec<WaitStatus>, StoreError> {
         let waiting = self.setup.store.waiting_events(only).await?;
         let describe = |WaitingEvent { id, wait, since }| {
-            let Reason { queue, waits_for, ends } = self.reason(id, wait);
-            WaitStatus { id, queue, waits_for, since, ends }
+            let Reason { queue, waits_for, ends } = self.reason_of_hold(id, wait)?;
+            Some(WaitStatus { id, queue, waits_for, since, ends })
         };
-        Ok(waiting.into_iter().map(describe).collect())
+        Ok(waiting.into_iter().filter_map(describe).collect())
     }
 
-    fn reason(&self, id: EventId, wait: Wait) -> Reason {
-        match wait {
+    fn reason_of_hold(&self, id: EventId, wait: Wait) -> Option<Reason> {
+        Some(match wait {
             Wait::Review { reason } => Reason {
                 queue: Queue::Review,
                 waits_for: format!("your review, held by {reason}"),
@@ -184,8 +203,8 @@ impl OwnerService {
                 ),
             },
             Wait::Answer(Awaited::History) => self.history(),
-            Wait::Delivery { to, detail } => self.delivery(&to, &detail),
-        }
+            Wait::Delivery { .. } => return None,
+        })
     }
 
     fn delivery(&self, to: &Destination, detail: &str) -> Reason {

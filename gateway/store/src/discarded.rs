@@ -22,7 +22,7 @@ use super::{
 };
 
 pub(super) use pruning::{MAX_PER_TOPIC, drop_older, drop_oldest, of_public_topics, trim};
-pub(super) use queue::DiscardQueue;
+pub(super) use queue::{DiscardQueue, Refused};
 pub(super) use release::{forget_evicted, set_rules_fingerprint};
 pub use tally::Tally;
 pub(super) use tally::TallyCache;

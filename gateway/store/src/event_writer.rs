@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
-    Budgets, EventWriter, Origin, PeerId, Placement, Presence, Related, Removal, StoreError,
+    Budgets, EventWriter, Origin, PeerId, Placement, Presence, Related, Removal, Seq, StoreError,
     Viewer, Write,
     budget::{Class, Pool},
     retry::Discard,
@@ -12,7 +12,10 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent};
 use nostr_gateway_sys::clock::unix_now;
 
-use crate::{Store, discarded, read, tag_index::TagIndex, write, write::queue::WriteCommand};
+use crate::{
+    Store, discarded, discarded::Refused, read, tag_index::TagIndex, write,
+    write::queue::WriteCommand,
+};
 
 impl EventWriter for Store {
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {
@@ -123,6 +126,18 @@ impl EventWriter for Store {
         answers.iter().map(|removed| removed.recv().map_err(|_| StoreError::Closed)?).sum()
     }
 
+    fn record_rejected(&self, id: EventId, plugin: String) {
+        if !self.failing.is_disk_full() {
+            self.refusals.add(&self.writes, Refused::FromRelay(id, plugin));
+        }
+    }
+
+    fn record_confirmed(&self, topic: TopicName, seq: Seq) {
+        if !self.failing.is_disk_full() {
+            self.confirm_topic(topic, seq);
+        }
+    }
+
     fn record_discarded(&self, event: &VerifiedEvent, discard: Discard) {
         if self.failing.is_disk_full() {
             return;
@@ -130,6 +145,6 @@ impl EventWriter for Store {
         let is_private = discard.topic.as_ref().is_some_and(|topic| self.is_private(topic));
         let is_stranger = self.memory.budgets.class_of(&event.pubkey) == Class::Stranger;
         let record = discarded::Record::new(event, &discard, is_private, is_stranger);
-        self.refusals.add(&self.writes, discard.topic, record);
+        self.refusals.add(&self.writes, Refused::FromPeer(discard.topic, record));
     }
 }

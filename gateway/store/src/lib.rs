@@ -70,6 +70,7 @@ pub mod restore;
 pub mod restore_rules;
 mod review_queue;
 mod search;
+mod sending;
 pub mod sqlite;
 mod start;
 mod stream_retries;
@@ -104,6 +105,7 @@ pub use maintenance::dry_run::{
 pub use open::OpenError;
 pub use read::neighbor_queries::NeighborQueries;
 pub use readable_log::{ReadableLog, SeqSet};
+pub use sending::{KeptBackMark, Release};
 pub use start::StoreSetup;
 pub use tables::{
     follow_groups::FollowTable,
@@ -204,13 +206,18 @@ impl Store {
     }
 
     /// Sets the fingerprint of the current limits, plugins and retention. If it has changed, forgets which
-    /// events they refused. Must not run on an async worker thread.
+    /// events they refused. `enforced` are the plugins that are on. Must not run on an async worker thread.
     ///
     /// # Errors
     /// When the database cannot be written.
-    pub fn set_rules_fingerprint(&self, rules: i64) -> Result<(), StoreError> {
+    pub fn set_rules_fingerprint(
+        &self,
+        rules: i64,
+        enforced: Vec<String>,
+    ) -> Result<(), StoreError> {
         let connection = open::reader(&self.data_dir.join("gateway.db"))?;
-        let forgotten = discarded::set_rules_fingerprint(&connection, &self.writes, rules)?;
+        let forgotten =
+            discarded::set_rules_fingerprint(&connection, &self.writes, rules, enforced)?;
         if forgotten > 0 {
             tracing::info!(
                 events = forgotten,

@@ -63,6 +63,7 @@ impl ProblemSource for Store {
                 problems.push(needs_space(ProblemCode::DiskLow, effect));
             }
             problems.extend(self.size_limit_problem().await?);
+            problems.extend(self.removed_unsent_problems().await?);
             let downtimes = self.downtimes().await?;
             for queue in self.queue_use().await? {
                 if queue.is_full {
@@ -86,12 +87,16 @@ impl ProblemSource for Store {
         resolution: Resolution,
     ) -> BoxFuture<'a, Result<bool, StoreError>> {
         async move {
-            let applies =
-                problem.code == ProblemCode::SizeLimitReached && resolution == Resolution::Dismiss;
-            if applies {
-                self.accept_size_limit().await?;
+            match (problem.code, resolution) {
+                (ProblemCode::SizeLimitReached, Resolution::Dismiss) => {
+                    self.accept_size_limit().await?
+                }
+                (ProblemCode::UnsentRemoved, Resolution::Dismiss) => {
+                    self.dismiss_removed_unsent(problem.subject.clone()).await?;
+                }
+                _ => return Ok(false),
             }
-            Ok(applies)
+            Ok(true)
         }
         .boxed()
     }

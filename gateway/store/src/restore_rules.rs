@@ -29,6 +29,8 @@ pub enum Step {
     Events,
     /// The files of private topics, and the reasons to keep them.
     Files,
+    /// When streams have sent, and what is kept back from relays.
+    Sending,
     Grants,
     Inboxes,
 }
@@ -57,6 +59,7 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("hidden_ids", FromBackup),
     ("joined_topics", FromBackup),
     ("joins", FromBackup),
+    ("kept_back", Merged(Step::Sending)),
     ("lifted_bans", FromBackup),
     ("list_versions", FromBackup),
     ("local_users", FromBackup),
@@ -73,6 +76,7 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("relay_limits", FromBackup),
     ("removed_private", Merged(Step::PrivateTopics)),
     ("removed_rows", FromBackup),
+    ("removed_unsent", Kept(Step::Rows)),
     ("review_queue", Merged(Step::Events)),
     ("sqlite_sequence", FromBackup),
     ("state", FromBackup),
@@ -85,12 +89,13 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("unfetched_messages", FromBackup),
     ("unhidden", FromBackup),
     ("upstream_down", FromBackup),
-    ("upstream_dropped", FromBackup),
+    ("upstream_dropped", Merged(Step::Rows)),
     ("upstream_groups", FromBackup),
     ("upstream_latest_posts", FromBackup),
     ("upstream_paused", Kept(Step::Rows)),
+    ("upstream_records", Kept(Step::Sending)),
     ("upstream_retries", FromBackup),
-    ("upstream_up", FromBackup),
+    ("upstream_up", Merged(Step::Sending)),
     ("vanished", Merged(Step::Events)),
 ];
 

@@ -3,7 +3,8 @@
 use std::{fmt, path::PathBuf, str::FromStr};
 
 use nostr_gateway_pipeline::{
-    PublishCursor, Seq, section,
+    section,
+    sending::SendSettings,
     settings::checks::{self, require},
     settings::{MAX_BYTES, Unit},
 };
@@ -177,6 +178,20 @@ impl UpstreamConfig {
     pub fn history_up(&self) -> History {
         self.history.unwrap_or(History::None)
     }
+
+    pub fn send_settings(&self) -> SendSettings {
+        let history_s = match self.history_up() {
+            History::All => u64::MAX,
+            History::Seconds(seconds) => seconds,
+            History::None => 0,
+        };
+        SendSettings {
+            filter: self.filter.clone(),
+            topics: self.topics.clone(),
+            context: self.context,
+            history_s,
+        }
+    }
 }
 
 /// Which way events flow.
@@ -211,12 +226,6 @@ pub enum History {
 }
 
 impl History {
-    /// Where a stream begins to send to a relay that is new in it. `head` is that of the event log.
-    pub fn first_cursor(self, head: Seq, now: u64) -> PublishCursor {
-        let seq = if self == Self::None { head } else { 0 };
-        PublishCursor { seq, started_at: head, since: self.since(now), saved_at: now }
-    }
-
     /// The earliest `created_at` that is included, in Unix seconds.
     pub const fn since(self, now: u64) -> u64 {
         match self {

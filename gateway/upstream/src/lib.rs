@@ -11,8 +11,8 @@
 //! 3. The [`IntakeResult`](intake::IntakeResult) says whether it must be fetched again.
 //!    [`Coverage`](backfill::Coverage) records the spans of time whose events are all committed.
 //! 4. The second relay's task in [`publish`] reads the note from the event log. If its
-//!    [`PublishSelection`] wants the note, it enters the `PublishQueue`, which decides
-//!    when to send it.
+//!    [`PublishSelection`](nostr_gateway_pipeline::sending::PublishSelection) chooses the note, it enters the
+//!    `PublishQueue`, which decides when to send it.
 //! 5. [`Connection::send`](relays::Connection::send) lets the plugins withhold it ([`EgressPolicy`]), or sends it.
 //! 6. The relay's OK becomes a [`SendResult`](relays::SendResult): the note is done, sent again, or dropped.
 //!    The saved cursor passes the note only when it and all earlier events are done or dropped.
@@ -51,8 +51,9 @@ pub use follow::{Exception, FollowStatus};
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
 pub use mail::MailConnector;
-pub use publish::PublishSelection;
-pub use publish::{PublishState, StreamVerdict, outcomes as publish_outcomes};
+pub use publish::{
+    OwedEntry, OwedPages, PublishState, RelayAccount, SavedStreams, outcomes as publish_outcomes,
+};
 pub use relay_status::RelayState;
 pub use relays::{RelayClientOptions, Relays};
 pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};

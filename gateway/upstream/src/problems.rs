@@ -3,16 +3,18 @@
 //! The operator has chosen the relays of a bridge, so each one counts. Those of a stream that follows keys come
 //! from other people's lists, where dead and refusing ones are normal: they count only if none works.
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     StoreError,
-    problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, argument, known},
+    problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, argument},
+    sending::{DropCause, DropState, DropSummary, MAX_DROPPED},
 };
+use nostr_gateway_protocol::normal_url;
 use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
 
 use crate::{
     ConfiguredRelayStatus, PublishState, RelayState, Relays, StreamReport, StreamState, Streams,
-    publish::PublishStatus,
+    UpstreamConfig, publish::PublishStatus,
 };
 
 /// A rate limit or a burst delays events for minutes, and that is no fault.
@@ -22,8 +24,17 @@ const MIN_REFUSED_EVENTS: u64 = 3;
 
 impl ProblemSource for Streams {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
-        let reports = self.status();
-        known(reports.iter().flat_map(|report| of_stream(report, self.relays())).collect())
+        async {
+            let dropped = self.saved().store.drop_summaries().await?;
+            let mut problems = Vec::new();
+            for (config, report) in self.all() {
+                problems.extend(of_stream(&report, self.relays()));
+                problems.extend(unsent(&config, &dropped, DropCause::Failed));
+                problems.extend(unsent(&config, &dropped, DropCause::Lost));
+            }
+            Ok(problems)
+        }
+        .boxed()
     }
 
     fn resolve<'a>(
@@ -31,15 +42,78 @@ impl ProblemSource for Streams {
         problem: &'a Problem,
         resolution: Resolution,
     ) -> BoxFuture<'a, Result<bool, StoreError>> {
-        let applies =
-            problem.code == ProblemCode::StreamIncomplete && resolution == Resolution::Dismiss;
-        if applies && let Some((_, report)) = self.show(&problem.subject) {
-            for relay in &report.status.relays {
-                self.synced(&relay.down.url, 0);
-            }
+        async move {
+            let cause = match (problem.code, resolution) {
+                (ProblemCode::StreamUnsent, _) => DropCause::Failed,
+                (ProblemCode::RelayLostEvents, _) => DropCause::Lost,
+                (ProblemCode::StreamIncomplete, Resolution::Dismiss) => {
+                    for relay in self
+                        .show(&problem.subject)
+                        .iter()
+                        .flat_map(|(_, report)| &report.status.relays)
+                    {
+                        self.synced(&relay.down.url, 0);
+                    }
+                    return Ok(true);
+                }
+                _ => return Ok(false),
+            };
+
+            let state = match resolution {
+                Resolution::Retry => DropState::Retry,
+                Resolution::Dismiss => DropState::Dismissed,
+            };
+            self.saved()
+                .store
+                .resolve_dropped(problem.subject.as_str().into(), cause, state)
+                .await?;
+            Ok(true)
         }
-        Box::pin(std::future::ready(Ok(applies)))
+        .boxed()
     }
+}
+
+/// The events that a stream has dropped for one cause, at the relays that it still has.
+fn unsent(config: &UpstreamConfig, all: &[DropSummary], cause: DropCause) -> Option<Problem> {
+    let name = &config.name;
+    let own = Vec::from_iter(all.iter().filter(|summary| {
+        *summary.stream == **name
+            && summary.oldest.cause == cause
+            && config.urls.iter().any(|url| normal_url(url).as_deref() == Some(&summary.oldest.url))
+    }));
+    let oldest = own.iter().map(|summary| &summary.oldest).min_by_key(|event| event.at)?;
+
+    let count = own.iter().map(|summary| summary.events).sum();
+    let events = pluralize(count, "event", "events");
+    let relays = match own.len() as u64 - 1 {
+        0 => oldest.url.to_string(),
+        others => {
+            format!("{} and {}", oldest.url, pluralize(others, "other relay", "other relays"))
+        }
+    };
+    let (code, mut effect) = if cause == DropCause::Lost {
+        (
+            ProblemCode::RelayLostEvents,
+            format!(
+                "the stream {name} has sent {events} that cannot be found any more at {relays}"
+            ),
+        )
+    } else {
+        (
+            ProblemCode::StreamUnsent,
+            format!(
+                "the stream {name} has not delivered {events} to {relays}; the first: {}",
+                oldest.reason
+            ),
+        )
+    };
+    if count >= MAX_DROPPED as u64 {
+        effect += "; there may be more, which only `sync --direction up` finds";
+    }
+
+    let remedy = "`upstream show` lists them; give them up with `problem dismiss`, or send them";
+    let retry = format!("problem retry {} {}", code.name(), argument(name));
+    Some(Problem::new(code, name, effect).since(oldest.at).dismissible().remedy(remedy, retry))
 }
 
 fn of_stream(report: &StreamReport, relays: &Relays) -> Vec<Problem> {

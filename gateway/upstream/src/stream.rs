@@ -3,11 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
-    EventReader, FollowStore, Ingest, PrivateTopics, SecretError, SecretStore, Seq, UpstreamStore,
+    EventReader, FollowStore, Ingest, PrivateTopics, SecretError, SecretStore, StreamRelay,
+    UpstreamStore,
     metrics::{Metrics, StreamOutcomeLabels},
+    sending::SendStore,
 };
 use nostr_gateway_protocol::{OwnUrls, normal_url};
-use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
+use nostr_gateway_sys::tasks::Tasks;
 use nostr_sdk::{Keys, ToBech32};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -19,14 +21,14 @@ use super::{
     follow::{AddressRules, Follow, FollowStatus, StartFollow, Trust},
     intake::Intake,
     key,
-    publish::{PublishSelection, PublishStatus, RelayPublisherConfig, SharedUpStatus},
+    publish::{PublishStatus, RelayPublisherConfig, SharedUpStatus},
     refused_events::RefusedEvents,
     relay::{StartRelay, UpstreamRelay},
     relay_query::{QueryPart, RelayQuery, destination_fingerprint, fingerprint},
     relay_status::RelayStatus,
     relays::{Access, RelayClientOptions, Relays},
 };
-use crate::{context::StreamContext, quota::DailyQuota};
+use crate::{SavedStreams, context::StreamContext, quota::DailyQuota};
 
 /// How often to retry when the secret store fails.
 const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -41,6 +43,7 @@ pub struct StreamSetup {
     pub relays: Relays,
     pub reader: Arc<dyn EventReader>,
     pub store: Arc<dyn UpstreamStore>,
+    pub sending: Arc<dyn SendStore>,
     pub follows: Arc<dyn FollowStore>,
     pub own_urls: OwnUrls,
     pub secrets: Arc<dyn SecretStore>,
@@ -50,12 +53,16 @@ pub struct StreamSetup {
     pub metrics: Arc<Metrics>,
 }
 
+impl StreamSetup {
+    pub fn saved(&self) -> SavedStreams<'_> {
+        SavedStreams { reader: &*self.reader, store: &*self.sending, private: &self.private }
+    }
+}
+
 /// A running stream, shared by its tasks and status requests.
 pub struct Stream {
     config: Arc<UpstreamConfig>,
     setup: Arc<StreamSetup>,
-    /// Head of the event log, and Unix seconds, when the stream started.
-    started_at: (Seq, u64),
     /// Chooses the relays of a stream that follows public keys.
     follow: Option<Arc<Follow>>,
     /// Events of its relays that the current rules refuse.
@@ -177,14 +184,12 @@ impl StreamStatus {
 impl Stream {
     pub fn new(config: Arc<UpstreamConfig>, setup: &Arc<StreamSetup>) -> Arc<Self> {
         let follow = (!config.follow.is_empty()).then(Follow::new);
-        let started_at = (*setup.reader.head().borrow(), unix_now());
         let look_back_quota = Arc::new(DailyQuota::of_look_back(&config, setup.store.clone()));
         let context = (config.context && config.direction.is_down())
             .then(|| StreamContext::new(&config, setup));
         Arc::new(Self {
             config,
             setup: setup.clone(),
-            started_at,
             follow,
             refusals: Arc::new(RefusedEvents::new()),
             look_back_quota,
@@ -234,6 +239,14 @@ impl Stream {
             self.state().key = key.public_key().to_bech32().ok();
             options.auth = Some(key);
         }
+
+        // Everything below has the normal form of these URLs.
+        for written in
+            self.config.urls.iter().chain(&self.config.discover).chain(&self.config.fallback)
+        {
+            self.setup.relays.get(written);
+        }
+
         // The status lists the configured relays at once, but nothing may read saved progress yet.
         if self.follow.is_none() {
             let urls = self.config.urls.iter();
@@ -342,9 +355,10 @@ impl Stream {
                 context: config
                     .context
                     .then(|| DailyQuota::of_context(config, &url, setup.store.clone())),
-                choice: Arc::new(PublishSelection::new(config, url, setup.private.clone())),
-                history: config.history_up(),
-                started_at: self.started_at,
+                relay: StreamRelay { stream: config.name.as_str().into(), url },
+                private: setup.private.clone(),
+                owners: setup.ingest.budgets().owners().clone(),
+                sending: setup.sending.clone(),
                 per_second: config.rates.up_events_per_s,
                 connection: relay.client(),
                 seen: Box::new(move |id| seen.seen().contains(id)),

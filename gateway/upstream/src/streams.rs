@@ -4,11 +4,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use nostr_gateway_pipeline::{
-    DroppedEvent, JoinedTopics, PrivateTopics, Seq, StoreError, StreamRelay, StreamScopes,
-    UpstreamStore,
+    JoinedTopics, PrivateTopics, Seq, StoreError, StreamScopes, UpstreamStore,
     metrics::{Metrics, StreamLabels},
 };
-use nostr_gateway_protocol::{Event, TopicName, normal_url};
+use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::{clock::unix_now, tasks::Tasks};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -25,7 +24,7 @@ use super::{
     publish,
     stream::{Stream, StreamSetup, StreamStatus},
 };
-use crate::{Relays, StreamVerdict};
+use crate::{Relays, SavedStreams};
 
 /// How often to check what keeps streams from running.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -110,6 +109,9 @@ pub struct Applied {
     pub added: Vec<String>,
     pub changed: Vec<String>,
     pub removed: Vec<String>,
+    /// A line for each stream that has lost a relay to which it owed events.
+    #[serde(skip)]
+    pub left_unsent: Vec<String>,
 }
 
 impl Applied {
@@ -150,7 +152,7 @@ impl Streams {
     /// others keep running.
     ///
     /// # Errors
-    /// When the store cannot tell which streams are paused; nothing is changed then.
+    /// When the store cannot be read or written; nothing is changed then.
     pub async fn apply(
         self: &Arc<Self>,
         configs: &[UpstreamConfig],
@@ -162,6 +164,11 @@ impl Streams {
     async fn apply_now(&self, configs: &[UpstreamConfig]) -> Result<Applied, StoreError> {
         let _one = self.changing.lock().await;
         let paused: BTreeMap<String, u64> = self.start.store.paused().await?.into_iter().collect();
+        let left_unsent = self.saved().configure_all(configs).await?;
+        for line in &left_unsent {
+            tracing::warn!("{line}");
+        }
+
         let (next, former, applied) = {
             let mut entries = self.entries();
             let mut former = std::mem::take(&mut *entries);
@@ -203,7 +210,7 @@ impl Streams {
         }
         self.start_and_stop();
         self.configured.notify_one();
-        Ok(applied)
+        Ok(Applied { left_unsent, ..applied })
     }
 
     /// Pauses the stream until it is resumed, even across restarts. Returns whether it was paused before.
@@ -290,27 +297,9 @@ impl Streams {
         self.with(name, |entry| (entry.config.clone(), entry.report(head)))
     }
 
-    /// What each stream does with a stored event.
-    pub async fn explain(&self, event: &Event) -> Result<Vec<StreamVerdict>, StoreError> {
-        let mut verdicts = Vec::new();
-        for (config, report) in self.all() {
-            verdicts.extend(publish::explain(&config, &report, &self.start.setup, event).await?);
-        }
-        Ok(verdicts)
-    }
-
-    /// The events in the next `max` log entries of each stream that sends. It may not select all of them.
-    pub async fn next_events(&self, max: usize) -> Result<Vec<Arc<Event>>, StoreError> {
-        let mut events = BTreeMap::new();
-        for (config, report) in self.all() {
-            let live =
-                report.status.relays.iter().filter_map(|relay| Some(relay.up.as_ref()?.cursor));
-            let Some(cursor) = live.min().max(self.reached(&config).await) else { continue };
-            for entry in self.start.setup.reader.log_after(cursor, max).await? {
-                events.insert(entry.event.id, entry.event);
-            }
-        }
-        Ok(events.into_values().collect())
+    /// What the streams have saved about sending.
+    pub fn saved(&self) -> SavedStreams<'_> {
+        self.start.setup.saved()
     }
 
     pub(crate) fn relays(&self) -> &Relays {
@@ -321,14 +310,6 @@ impl Streams {
     pub fn all(&self) -> Vec<(Arc<UpstreamConfig>, StreamReport)> {
         let head = self.head();
         self.entries().iter().map(|entry| (entry.config.clone(), entry.report(head))).collect()
-    }
-
-    /// The latest events of a stream that its relays did not accept, newest first.
-    ///
-    /// # Errors
-    /// When the store fails.
-    pub async fn dropped(&self, name: &str) -> Result<Vec<DroppedEvent>, StoreError> {
-        self.start.store.dropped(name.into()).await
     }
 
     /// Records that a `sync` has fetched everything the relay has since this time, in Unix seconds. The URL
@@ -459,20 +440,11 @@ impl Streams {
 
     /// The log position that all relays of a stream have reached, as far as it is known.
     async fn reached(&self, config: &UpstreamConfig) -> Option<Seq> {
-        let mut reached = None;
-        let urls = config.urls.iter().filter(|_| config.direction.is_up());
-        for url in urls.filter_map(|url| normal_url(url)) {
-            let relay = StreamRelay { stream: config.name.as_str().into(), url: url.into() };
-            let seq = match self.start.store.publish_cursor(relay).await {
-                Ok(cursor) => cursor.map(|cursor| cursor.seq),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot read the publish position of a relay");
-                    None
-                }
-            };
-            reached = [reached, seq].into_iter().flatten().min();
+        if !config.direction.is_up() {
+            return None;
         }
-        reached
+        let stream = self.saved().load(&config.name).await.ok()?;
+        self.saved().relays(&stream).iter().map(|relay| relay.position()).min()
     }
 
     fn head(&self) -> Seq {
@@ -583,8 +555,12 @@ mod tests {
         let next = [stream("d", "wss://d"), stream("c", "wss://c"), stream("b", "wss://x")];
         let applied = compare(former.iter(), &next);
         let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>();
-        let expected =
-            Applied { added: names(&["d"]), changed: names(&["b"]), removed: names(&["a"]) };
+        let expected = Applied {
+            left_unsent: Vec::new(),
+            added: names(&["d"]),
+            changed: names(&["b"]),
+            removed: names(&["a"]),
+        };
         assert_eq!(applied, expected);
         assert!(compare(next.iter(), &next).is_empty());
     }

@@ -115,6 +115,7 @@ mod rooms;
 mod rule_inputs;
 mod search;
 mod secrets;
+mod sending;
 mod service;
 mod settings;
 mod setups;

@@ -34,6 +34,21 @@ pub struct TopicSync {
     pub topic_sync: Arc<TopicSyncState>,
 }
 
+impl SyncContext {
+    /// The log position up to which a reconciliation that begins now offers events. A paused topic offers none.
+    pub(super) fn offered_position(&self, topic_sync: &TopicSyncState) -> Option<Seq> {
+        let head = *self.start.reader.head().borrow();
+        topic_sync.state.pause().is_none().then_some(head)
+    }
+
+    /// Records that this reconciliation with a neighbor is complete, so that the topic no longer owes those events.
+    pub(super) fn confirm(&self, topic_sync: &TopicSyncState, offered: Option<Seq>) {
+        if let Some(seq) = offered {
+            self.start.ingest.record_confirmed(topic_sync.topic(), seq);
+        }
+    }
+}
+
 impl TopicSync {
     /// Runs until shutdown or until the topic is left.
     pub async fn run(self, mut calls: mpsc::Receiver<SyncTrigger>, token: CancellationToken) {
@@ -143,7 +158,10 @@ impl TopicSync {
     async fn initiate(&self, peer: EndpointId, deep: bool) -> Result<SessionReport, SyncError> {
         tracing::debug!(peer = %peer.fmt_short(), deep, "synchronizing");
         let _busy = self.topic_sync.state.busy(Activity::Sync);
-        self.sync_context.initiate(&self.topic_sync, peer, deep).await
+        let offered = self.sync_context.offered_position(&self.topic_sync);
+        let report = self.sync_context.initiate(&self.topic_sync, peer, deep).await?;
+        self.sync_context.confirm(&self.topic_sync, offered);
+        Ok(report)
     }
 
     fn ended(

@@ -117,6 +117,7 @@ impl SyncContext {
         let is_neighbor = topic_sync.state.neighbors().contains(&peer);
         let _busy = is_neighbor.then(|| topic_sync.state.busy(Activity::Sync));
         let gained = ReceivedCounter::new(&topic_sync, peer);
+        let offered = self.offered_position(&topic_sync);
         let followed = tokio::select! {
             followed = timeout(SESSION_TIMEOUT, talk.session(&topic_sync, peer, (state, spans), &gained)) => {
                 followed.unwrap_or(Err(SyncError::Slow))
@@ -134,6 +135,9 @@ impl SyncContext {
                         %topic, peer = %peer.fmt_short(), gained = pulled.gained,
                         "fetched missing events that another gateway offered"
                     );
+                }
+                if is_neighbor {
+                    self.confirm(&topic_sync, offered);
                 }
                 let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, deep));
                 Ok(())

@@ -41,6 +41,8 @@ impl Slow {
 }
 
 impl EventWriter for Slow {
+    fn record_rejected(&self, _: nostr_gateway_protocol::EventId, _: String) {}
+
     fn related(&self, _: &Event, _: &Origin) -> Result<Related, StoreError> {
         Ok(Default::default())
     }

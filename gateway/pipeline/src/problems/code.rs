@@ -58,6 +58,8 @@ codes! {
     SizeLimitReached = "size_limit_reached", Serious;
     /// `storage.max_bytes` is less than an empty database needs, so it is not applied.
     SizeLimitTooSmall = "size_limit_too_small", Serious;
+    /// A limit has removed events before they had left the gateway.
+    UnsentRemoved = "unsent_removed", Serious;
     /// The next start could not open the secrets.
     SecretsUnreadable = "secrets_unreadable", Serious;
     /// This machine does not have an address on which the gateway should listen.
@@ -122,6 +124,10 @@ codes! {
     StreamIncomplete = "stream_incomplete", Warning;
     /// Events have waited long for a relay of a stream.
     StreamLagging = "stream_lagging", Warning;
+    /// A stream has selected events, and no longer tries to send them.
+    StreamUnsent = "stream_unsent", Warning;
+    /// A relay no longer returns recent events that it has accepted from a stream.
+    RelayLostEvents = "relay_lost_events", Warning;
     /// A stream has found no follow list of a key that it follows.
     FollowListMissing = "follow_list_missing", Warning;
     /// A plugin is broken or in quarantine.

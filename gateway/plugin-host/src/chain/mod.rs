@@ -214,6 +214,14 @@ impl PluginChain {
         self.shared.generation().entries.iter().map(|entry| entry.summary()).collect()
     }
 
+    /// The ids of the plugins whose decisions count: all that are neither disabled nor in a dry run.
+    pub fn enforced(&self) -> Vec<String> {
+        let generation = self.shared.generation();
+        let entries =
+            generation.entries.iter().filter(|entry| entry.is_on() && !entry.is_dry_run());
+        entries.map(|entry| entry.id.clone()).collect()
+    }
+
     /// Returns details of one plugin, or `None` if there is none with this id. Reads files.
     pub fn describe(&self, id: &str, data_dir: &Path) -> Option<PluginDetails> {
         let generation = self.shared.generation();

@@ -9,7 +9,9 @@ mod tests;
 mod units;
 
 pub use filter::{check_no_null, check_times, decode_dates, filter, selection};
-pub use names::{event_id, new_topic_name, public_key, relay_url, with_scheme};
+pub use names::{
+    event_id, new_topic_name, public_key, relay_url, relay_url_as_written, with_scheme,
+};
 pub use units::{
     DURATION_UNITS, date, date_text, duration, duration_text, moment, seconds, size, size_text,
 };

@@ -4,7 +4,7 @@ use percent_encoding::percent_decode_str;
 use url::{Host, Url};
 
 use crate::{
-    EventId, PublicKey, TopicName, is_global, is_onion, normal_url,
+    EventId, PublicKey, TopicName, has_final_slash, is_global, is_onion, normal_url,
     private::{admin_key, bech32m::unquoted, invite},
     topic_link,
 };
@@ -34,6 +34,12 @@ pub fn event_id(text: &str) -> Result<EventId, String> {
 pub fn relay_url(text: &str) -> Result<String, String> {
     let why = "not a relay URL; write it like wss://relay.example.org, without user and password";
     normal_url(&with_scheme(text)).ok_or_else(|| why.to_owned())
+}
+
+/// Like [`relay_url`], but keeps the slash at the end of a path. This is the form to save and to connect to.
+pub fn relay_url_as_written(text: &str) -> Result<String, String> {
+    let slash = if has_final_slash(&with_scheme(text)) { "/" } else { "" };
+    Ok(relay_url(text)? + slash)
 }
 
 /// Adds `wss://` to a relay's host, or `ws://` if it can have no public certificate. Other texts stay.

@@ -5,6 +5,7 @@ mod access;
 mod events;
 mod plugins;
 mod secrets;
+mod sending;
 
 use std::{
     collections::BTreeSet,
@@ -131,8 +132,11 @@ impl Merge<'_> {
             store.add_access_version().await?;
         }
         self.keep_files(&same).await?;
+
+        let backup_head = self.head();
         self.keep_requests(&same).await?;
-        self.keep_waiting_events(&same).await?;
+        self.keep_reviews(&same).await?;
+        self.keep_sending(is_later_state, &same, backup_head).await?;
         self.copy_rows(is_later_state).await?;
         Ok(unconfirmed)
     }

@@ -8,7 +8,7 @@ use crate::{
     clock::unix_now,
     commands::{
         format::{joined, size},
-        preview::{EventCount, Preview},
+        preview::{EventCount, Preview, unsent_note},
     },
     config::{self, Config, Loaded},
     pipeline::{budget::Pool, settings::Form},
@@ -46,6 +46,8 @@ pub(super) fn of_change(key: &str, before: &Config, after: &Loaded) -> Preview {
     if RETENTION_KEYS.contains(&key) {
         preview.events =
             forecast(after).map(|forecast| removed(&forecast)).filter(|events| events.count > 0);
+        let unsent = preview.events.map(|events| events.unsent).filter(|unsent| *unsent > 0);
+        preview.notes.extend(unsent.map(unsent_note));
     }
 
     if key == "relay.owners"
@@ -186,6 +188,7 @@ fn removed(forecast: &RetentionForecast) -> EventCount {
     EventCount {
         count: events,
         private: forecast.private.min(events),
+        unsent: forecast.unsent,
         oldest,
         newest,
         ..EventCount::default()

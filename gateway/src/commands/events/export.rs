@@ -122,7 +122,9 @@ async fn readable_lines(
         match marks.lines(store, std::slice::from_ref(one)).await {
             Ok(line) => lines.extend(line),
             Err(error) if error.is_damage() => {
-                lines.extend(logged.as_ref().map(|logged| marks.line(event, logged, None, false)));
+                if let Some(logged) = logged {
+                    lines.push(marks.line_from_log(store, event, logged).await);
+                }
             }
             Err(error) => return Err(error),
         }

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::marks::{Destination, Marks};
+use super::marks::{Destination, KEPT_BACK, Marks};
 use crate::{
     app::GatewayCore,
     clock::unix_now,
@@ -63,6 +63,8 @@ pub struct Imported {
     pub expired: u64,
     /// New events of private topics that this gateway does not have.
     pub isolated: u64,
+    /// Events that were hidden where they were exported, and that no relay gets.
+    pub kept_back: u64,
     pub not_joined: NotJoined,
     pub refused: u64,
     /// Refused events that may be accepted later, because a plugin or the store failed.
@@ -94,6 +96,21 @@ impl NotJoined {
 }
 
 impl Import {
+    /// Saves which events no relay may get, before a stream can see them. Returns their number.
+    async fn keep_back(&self, core: &GatewayCore, marks: &Marks) -> Result<u64, CommandError> {
+        let mut marked = Vec::new();
+        for line in self.events.lines().filter(|line| line.contains(KEPT_BACK)).map(str::trim) {
+            if let Ok(event) = Event::parse(line)
+                && let Ok(to) = marks.read(line, &event, self.topics.as_deref(), &core.routing)
+                && !to.kept_back.is_empty()
+                && !core.store.owners().contains(&event.pubkey)
+            {
+                marked.push((event.id, to.kept_back));
+            }
+        }
+        Ok(if marked.is_empty() { 0 } else { core.store.keep_back_imported(marked).await? })
+    }
+
     /// Counts the lines that are events, without verifying them.
     pub async fn count(&self, counter: &Counter<'_>) -> Result<EventCount, CommandError> {
         let routing = &counter.core()?.routing;
@@ -126,7 +143,8 @@ impl Command for Import {
         self.topics.iter().flatten().try_for_each(|name| gateway.require_joined(name))?;
         let marks = Marks::load(gateway, None).await?;
         let owners = gateway.owners().await?;
-        Ok(import(self, gateway.core()?, &marks, &owners).await)
+        let kept_back = self.keep_back(gateway.core()?, &marks).await?;
+        Ok(Imported { kept_back, ..import(self, gateway.core()?, &marks, &owners).await })
     }
 
     fn audit(&self, reply: Option<&Imported>) -> Audited {
@@ -175,7 +193,7 @@ async fn import(
                     let grounds = Grounds::unverified(Cause::Retention, reason);
                     ingest.refusals().record(Subject::of(&event, &Origin::Import), grounds);
                 }
-                Ok((event, Destination { target, former_pool, not_joined })) => {
+                Ok((event, Destination { target, former_pool, not_joined, .. })) => {
                     if repeats.is_repeat(number, &event, &target) {
                         continue;
                     }

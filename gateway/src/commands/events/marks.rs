@@ -1,4 +1,4 @@
-//! Keeps the audience, topics and budget of events in files: `export` and `scan` add fields for them, and
+//! Keeps the audience, topics, budget and hiding of events in files: `export` and `scan` add fields for them, and
 //! `import` reads them. Most other programs ignore these fields.
 //!
 //! The marks of ordinary public events have the form `"NAME=VALUE":null`, because go-nostr, and so nak, fails on
@@ -23,8 +23,11 @@ use crate::{
         private::epochs::Epochs,
         references::{self, Reference},
     },
-    store::Store,
+    store::{KeptBackMark, Store},
 };
+
+/// The mark of an event that is hidden, or kept back from relays.
+pub(super) const KEPT_BACK: &str = "gateway_kept_back";
 
 pub(super) struct Marks {
     /// The mark of each private topic: its name and its admin's public key, whatever it is called here. A topic that
@@ -50,6 +53,17 @@ struct Fields {
 }
 
 impl Fields {
+    /// With other topics than its own, an event is kept back in all. So it is if the mark cannot be read.
+    fn kept_back(&self, has_other_topics: bool) -> Result<Vec<KeptBackMark>, String> {
+        let Some(text) = self.value_of(KEPT_BACK)? else { return Ok(Vec::new()) };
+        let mut marks: Vec<KeptBackMark> =
+            serde_json::from_str(text).unwrap_or_else(|_| vec![KeptBackMark::default()]);
+        if has_other_topics {
+            marks.iter_mut().for_each(|mark| mark.topic = None);
+        }
+        Ok(marks)
+    }
+
     /// The value of the mark `"NAME=VALUE":null`.
     fn value_of(&self, name: &str) -> Result<Option<&str>, String> {
         let mut values =
@@ -67,6 +81,7 @@ pub(super) struct Destination {
     pub former_pool: Option<Pool>,
     /// The topics of a public event that this gateway does not have.
     pub not_joined: BTreeSet<TopicName>,
+    pub kept_back: Vec<KeptBackMark>,
 }
 
 impl Marks {
@@ -115,18 +130,49 @@ impl Marks {
         let named =
             if named.is_empty() { Default::default() } else { store.restricted(named).await? };
         let is_private = |id| named.get(&id).is_some_and(|to| to.audience == Audience::Private);
+        let kept_back =
+            store.kept_back_marks(&Vec::from_iter(events.iter().map(|(event, _)| *event))).await?;
         let isolated = Placement::private(Vec::new());
         let lines = events.iter().map(|(event, logged)| {
             let (placement, pool) = match placements.get(&event.id) {
                 Some((placement, pool)) => (placement, *pool),
                 None => (logged.as_ref().unwrap_or(&isolated), None),
             };
-            self.line(event, placement, pool, answered(event).any(is_private))
+            let line = self.line(event, placement, pool, answered(event).any(is_private));
+            self.with_kept_back(line, kept_back.get(&event.id))
         });
         Ok(lines.collect())
     }
 
-    pub fn line(
+    /// The line of a public event of which only the log entry can be read.
+    pub async fn line_from_log(
+        &self,
+        store: &Store,
+        event: &Event,
+        logged: &Placement,
+    ) -> Arc<str> {
+        let marks = match store.kept_back_marks(&[event]).await {
+            Ok(mut all) => all.remove(&event.id),
+            Err(_) => Some([KeptBackMark::default()].into()),
+        };
+        self.with_kept_back(self.line(event, logged, None, false), marks.as_ref())
+    }
+
+    fn with_kept_back(&self, line: Arc<str>, marks: Option<&BTreeSet<KeptBackMark>>) -> Arc<str> {
+        let is_listed = |mark: &&KeptBackMark| {
+            self.only.is_none() || mark.topic.is_none() || mark.topic == self.only
+        };
+        let marks = Vec::from_iter(marks.into_iter().flatten().filter(is_listed));
+        match line.strip_suffix('}') {
+            Some(fields) if !marks.is_empty() => {
+                format!("{fields},{}:null}}", Value::from(format!("{KEPT_BACK}={}", json!(marks))))
+                    .into()
+            }
+            _ => line,
+        }
+    }
+
+    fn line(
         &self,
         event: &Event,
         placement: &Placement,
@@ -250,7 +296,12 @@ impl Marks {
                 usual()
             }
         };
-        Ok(Destination { target, former_pool, not_joined })
+        Ok(Destination {
+            target,
+            former_pool,
+            not_joined,
+            kept_back: fields.kept_back(named.is_some())?,
+        })
     }
 
     /// The private topic of this gateway that has the name and the admin of a mark.

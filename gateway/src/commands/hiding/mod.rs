@@ -181,7 +181,7 @@ pub struct Hidden {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct HiddenList {
-    total: u64,
+    pub total: u64,
     next: Option<u64>,
     events: Vec<Listed>,
 }

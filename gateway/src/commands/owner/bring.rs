@@ -65,7 +65,7 @@ impl Command for OwnerBring {
             return Err(CommandError::unknown(format!("{npub} is not an owner")));
         }
         let relays: Option<Vec<String>> =
-            self.relays.iter().map(|url| input::relay_url(url).ok()).collect();
+            self.relays.iter().map(|url| input::relay_url_as_written(url).ok()).collect();
         let why = format!("name 1 to {MAX_RELAYS} relays, like wss://relay.example.org");
         let relays = relays.filter(|relays| (1..=MAX_RELAYS).contains(&relays.len()));
         let relays = relays.ok_or_else(|| CommandError::invalid(why))?;

@@ -11,11 +11,11 @@ use crate::{
         format::{escaped, joined, plain},
     },
     gossip::MailReach,
-    owners::{DeliveryStatus, EventLocation, SharingStatus, TopicReach, WaitingEvents},
+    owners::{DeliveryStatus, EventLocation, SharingStatus, WaitingEvents},
     page::Role,
     plural::pluralize,
     store::owners::deliveries::Channel,
-    upstream::StreamVerdict,
+    ways::{StreamVerdict, TopicReach},
 };
 
 #[derive(Clone, Args, Serialize, Deserialize)]
@@ -67,11 +67,12 @@ fn destinations(event: &EventLocation) -> Vec<String> {
         event.topics.iter().flat_map(|topic| [reach(topic)].into_iter().chain(mail(topic)));
     let deliveries = event.deliveries.iter().map(delivery);
     let mut lines: Vec<_> = local.into_iter().chain(topics).chain(deliveries).collect();
-    for StreamVerdict { name, url, not_sent, .. } in &event.streams {
-        let state =
-            not_sent.as_ref().map_or("selected; no refusal is recorded".to_owned(), |why| {
-                format!("not sent: {why}")
-            });
+    for StreamVerdict { name, url, not_sent, is_unknown, .. } in &event.streams {
+        let state = match not_sent {
+            Some(why) => format!("not sent: {why}"),
+            None if *is_unknown => "selected; whether this relay got it is not recorded".to_owned(),
+            None => "selected; no refusal is recorded".to_owned(),
+        };
         lines.push(format!("stream {name}, {url}: {state}"));
     }
     if lines.is_empty() {
@@ -132,18 +133,26 @@ impl Command for Waiting {
         None
     }
 
-    fn text(&self, WaitingEvents { total, events, failed, topics }: &WaitingEvents) -> String {
+    fn text(
+        &self,
+        WaitingEvents { total, is_partial, events, failed, topics }: &WaitingEvents,
+    ) -> String {
         let mut text = String::new();
         for event in events {
             text += &format!("{}\n  {}\n", event.id, escaped(&event.to_string()));
         }
         match total - events.len() {
-            _ if *total == 0 && topics.is_empty() => text += "no event is waiting\n",
+            _ if *total == 0 && topics.is_empty() && !is_partial => text += "no event is waiting\n",
             0 => {}
             more => text += &format!("and {more} more\n"),
         }
         for topic in topics {
-            text += &format!("private topic {}: {}\n", topic.name, topic.reason);
+            let kind = if topic.is_public { "topic" } else { "private topic" };
+            text += &format!("{kind} {}: {}\n", topic.name, topic.reason);
+            text.extend(topic.events.iter().map(|id| format!("  {id}\n")));
+        }
+        if *is_partial {
+            text += "more may wait; the rest was not searched\n";
         }
         if !failed.is_empty() {
             text += "\nfailed deliveries, newest first:\n";

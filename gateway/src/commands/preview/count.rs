@@ -11,12 +11,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    clock::unix_now,
     commands::{CommandError, Context, events::MatchPager},
-    pipeline::{EventReader, PendingReview, Placement, PublishCursor, Role},
+    pipeline::{PendingReview, Placement, Role, sending::SendingStream},
     plural::pluralize,
     protocol::{Event, EventId, Filter, PublicKey, TopicName, input::date_text},
-    upstream::PublishSelection,
+    upstream::OwedEntry,
 };
 
 /// A command that runs anyway is not delayed for longer.
@@ -29,6 +28,9 @@ pub struct EventCount {
     pub of_owners: u64,
     /// Direct messages, and the events of private topics.
     pub private: u64,
+    /// Those that have yet to leave the gateway. A preview has this as a note.
+    #[serde(skip)]
+    pub unsent: u64,
     /// The lowest and the highest `created_at`.
     pub oldest: Option<u64>,
     pub newest: Option<u64>,
@@ -42,6 +44,7 @@ impl EventCount {
             count: 1,
             of_owners: owners.contains(&event.pubkey).into(),
             private: is_private.into(),
+            unsent: 0,
             oldest: Some(event.created_at),
             newest: Some(event.created_at),
             is_partial: false,
@@ -52,6 +55,7 @@ impl EventCount {
         self.count += other.count;
         self.of_owners += other.of_owners;
         self.private += other.private;
+        self.unsent += other.unsent;
         self.oldest = self.oldest.into_iter().chain(other.oldest).min();
         self.newest = self.newest.max(other.newest);
         self.is_partial |= other.is_partial;
@@ -74,6 +78,22 @@ impl fmt::Display for EventCount {
             (Some(time), _) => write!(f, "{events}: {details}; created {time}"),
             (None, _) => f.write_str(&events),
         }
+    }
+}
+
+/// What a stream owes.
+#[derive(Default)]
+pub struct OwedCount {
+    pub sent: EventCount,
+    /// These go into a problem instead.
+    pub stopped: EventCount,
+}
+
+impl OwedCount {
+    pub fn all(&self) -> EventCount {
+        let mut all = self.sent;
+        all.add(self.stopped);
+        all
     }
 }
 
@@ -117,40 +137,38 @@ impl<'a> Counter<'a> {
             }
             let placements =
                 self.store.placements(page.iter().map(|event| event.id).collect()).await?;
+            let mut touched = Vec::new();
             for event in page {
                 if let Some((placement, _)) = placements.get(&event.id)
                     && is_touched(event, placement)
                 {
                     all.add(EventCount::one(event, &self.owners, placement.audience.is_private()));
+                    touched.push(event.id);
                 }
             }
+            all.unsent += self.store.count_owed(touched).await?;
         }
         Ok(all)
     }
 
-    /// The events that a stream has yet to send to any of its relays, each of which is at its cursor.
-    pub async fn unsent(&self, relays: &[(PublishSelection, PublishCursor)]) -> Counted {
-        let head = *self.store.head().borrow();
-        let now = unix_now();
-        let mut after = relays.iter().map(|(_, cursor)| cursor.seq).min().unwrap_or(head);
-        let mut all = EventCount::default();
+    /// The events that a stream in this state owes to any of its relays.
+    pub async fn owed_by(&self, stream: &SendingStream) -> Result<OwedCount, CommandError> {
+        let saved = self.saved_streams();
+        let mut owed = OwedCount::default();
         let mut seen = HashSet::new();
-
-        while after < head && !all.is_partial {
-            let page = self.store.readable_log(after, head, EVENTS_PER_QUERY).await?;
-            for mut entry in page.entries {
-                let is_unsent = relays.iter().any(|(selection, cursor)| {
-                    selection.add_topic(&mut entry);
-                    entry.seq > cursor.seq && selection.wants(&entry, cursor, now)
-                });
-                if is_unsent && seen.insert(entry.event.id) {
-                    all.add(EventCount::one(&entry.event, &self.owners, false));
+        for selection in &saved.relays(stream) {
+            let mut pages = saved.account(selection).owed();
+            while !pages.is_done() && !owed.sent.is_partial {
+                for OwedEntry { event, is_stopped } in pages.next().await? {
+                    let count = if is_stopped { &mut owed.stopped } else { &mut owed.sent };
+                    if seen.insert((event.id, is_stopped)) {
+                        count.add(EventCount::one(&event, &self.owners, false));
+                    }
                 }
+                owed.sent.is_partial = !pages.is_done() && self.is_late();
             }
-            after = page.end;
-            all.is_partial = after < head && self.is_late();
         }
-        Ok(all)
+        Ok(owed)
     }
 
     fn is_late(&self) -> bool {

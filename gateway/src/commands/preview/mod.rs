@@ -8,6 +8,7 @@ mod describe;
 mod events;
 mod relays;
 pub mod settings;
+mod streams;
 mod topics;
 
 use std::time::Duration;
@@ -34,9 +35,9 @@ use super::{
     topic::{
         TopicAllow, TopicConfirm, TopicInvite, TopicLeave, TopicMailbox, TopicRemove, TopicRotate,
     },
-    upstream::{UpstreamAdd, UpstreamResume},
+    upstream::{UpstreamAdd, UpstreamEdit, UpstreamRelease, UpstreamRemove, UpstreamResume},
 };
-use crate::page::Role;
+use crate::{page::Role, plural::pluralize};
 
 pub const ALL: &[Entry] = &[entry::<PreviewRequest>(
     "`request`: a command that destroys or publishes, which is not run [`exact`: true]",
@@ -61,7 +62,10 @@ impl Preview {
     /// Of a command that deletes these events.
     pub fn deleting(action: String, events: EventCount) -> Self {
         let files = "pictures and other files that only these events name are deleted, too";
-        Self::of(action).events(events).note_if(events.private > 0, files)
+        Self::of(action)
+            .events(events)
+            .note_if(events.unsent > 0, unsent_note(events.unsent))
+            .note_if(events.private > 0, files)
     }
 
     #[must_use]
@@ -90,6 +94,14 @@ impl Preview {
         lines.extend(self.notes.iter().cloned());
         lines.iter().map(|line| escaped(line)).collect()
     }
+}
+
+/// Says that so many of the events to be deleted have yet to leave the gateway.
+pub fn unsent_note(events: u64) -> String {
+    format!(
+        "not sent yet, or not confirmed by another member: {}",
+        pluralize(events, "event", "events")
+    )
 }
 
 /// A command that can destroy or publish something for good.
@@ -145,7 +157,8 @@ impl PreviewRequest {
         }
 
         one_of!(Delete, Import, Share, Ban, Allow, Unhide, ReviewDecide, OwnerRemove, InboxOff);
-        one_of!(RelaySync, OwnerBring, UpstreamAdd, UpstreamResume, ProblemRetry, ProblemDismiss);
+        one_of!(RelaySync, OwnerBring, ProblemRetry, ProblemDismiss);
+        one_of!(UpstreamAdd, UpstreamEdit, UpstreamRemove, UpstreamResume, UpstreamRelease);
         one_of!(TopicLeave, TopicInvite, TopicAllow, TopicMailbox);
         one_of!(TopicConfirm, TopicRemove, TopicRotate, TimelineOn);
         Err(CommandError::invalid(format!("the command {name:?} has no preview")))

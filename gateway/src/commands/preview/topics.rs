@@ -1,5 +1,7 @@
 //! Previews of the commands that open a private topic to others, or give up its secrets or members.
 
+use std::collections::BTreeSet;
+
 use super::{Counter, EventCount, Irreversible, Preview, Previewed};
 use crate::{
     commands::{
@@ -13,6 +15,7 @@ use crate::{
     pipeline::Awaited,
     plural::pluralize,
     protocol::{Filter, TopicName, input},
+    ways::Recipient,
 };
 
 const ENDS_INVITES: &str =
@@ -37,6 +40,32 @@ async fn withdrawn_mail(counter: &Counter<'_>, name: &TopicName) -> Vec<String> 
         format!("the mail for {} is withdrawn, with {events}", member.name)
     });
     lines.collect()
+}
+
+/// Says how many events would not leave without this topic, if any.
+async fn unsent_in(
+    counter: &Counter<'_>,
+    name: &TopicName,
+) -> Result<Option<String>, CommandError> {
+    let mut streams = counter.configured_streams()?;
+    streams.retain(|stream| stream.topics.contains(name));
+
+    let owed = counter.running()?.owners.ways().owed().await?;
+    let stopped = owed.events.iter().filter(|event| match &event.to {
+        Recipient::Topic(topic) | Recipient::Mail(topic) => topic == name,
+        Recipient::Stream(relay) => streams.iter().any(|stream| stream.name == *relay.stream),
+        Recipient::Delivery(..) => false,
+    });
+    let count = BTreeSet::from_iter(stopped.map(|event| event.id)).len() as u64;
+    if count == 0 {
+        return Ok(None);
+    }
+
+    let at_least = if owed.is_partial { "at least " } else { "" };
+    let events = pluralize(count, "event is", "events are");
+    Ok(Some(format!(
+        "{at_least}{events} not sent yet to its members or by its streams; only joining again sends them"
+    )))
 }
 
 /// The members that these names or beginnings of ids mean: each by its name, or else by its short id.
@@ -75,8 +104,10 @@ impl Irreversible for TopicLeave {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
         let name = &self.name;
         counter.require_joined(name)?;
+        let unsent = unsent_in(counter, name).await?;
         let Some(status) = counter.gossip()?.membership().private_status(name) else {
-            return Ok(Preview::default());
+            let preview = Preview::of(format!("leaves the topic {name}; its events stay stored"));
+            return Ok(unsent.map(|note| preview.note(note)).unwrap_or_default());
         };
         if status.is_admin && !self.forget_admin_key {
             return Err(CommandError::refused(
@@ -86,7 +117,8 @@ impl Irreversible for TopicLeave {
 
         let action =
             format!("deletes the secrets of the private topic {name}; its events stay stored");
-        Ok(Preview { notes: withdrawn_mail(counter, name).await, ..Preview::of(action) }
+        let notes = withdrawn_mail(counter, name).await.into_iter().chain(unsent).collect();
+        Ok(Preview { notes, ..Preview::of(action) }
             .events(private_events(counter, name).await?)
             .note_if(status.is_admin, "its admin key is deleted, too")
             .note("joining again needs a new invite"))

@@ -139,8 +139,10 @@ impl TimelineOn {
 
     /// The URLs of `--relay`, normalized and without duplicates.
     fn given_relays(&self) -> Result<Vec<String>, CommandError> {
-        let urls =
-            self.relays.iter().map(|url| input::relay_url(url).map_err(CommandError::invalid));
+        let urls = self
+            .relays
+            .iter()
+            .map(|url| input::relay_url_as_written(url).map_err(CommandError::invalid));
         Ok(merged(&[], &urls.collect::<Result<Vec<_>, _>>()?))
     }
 

@@ -12,6 +12,7 @@ use crate::{
     pipeline::files::MemberScope,
     plural::pluralize,
     protocol::TopicName,
+    ways::Recipient,
 };
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -22,8 +23,11 @@ pub struct CanRetire {}
 pub struct Retirement {
     pub can_retire: bool,
     topics: Vec<TopicCopies>,
-    /// Events that wait for a review, a job or a delivery.
+    /// Events that wait for a review, a job, a delivery, a stream or a public topic.
     waiting_events: u64,
+    /// Counting them has stopped at a limit.
+    #[serde(default)]
+    more_may_wait: bool,
     /// Uploads that are in no topic. They do not decide the answer.
     unposted_files: u64,
     /// Own files that are not on the disk any more. They decide the answer if no member has them.
@@ -107,11 +111,23 @@ impl Command for CanRetire {
         for name in gateway.private.names() {
             topics.push(TopicCopies::of(gateway, name).await?);
         }
-        let waiting = gateway.store.waiting_events(None).await?;
-        let waiting_events = BTreeSet::from_iter(waiting.iter().map(|event| event.id)).len() as u64;
+
+        // For a private topic, the comparison above says more. A member that has all events also mails them.
+        let owners = &gateway.running()?.owners;
+        let mut waiting = BTreeSet::from_iter(owners.holds(None).await?.iter().map(|wait| wait.id));
+        let owed = owners.ways().owed().await?;
+        for event in owed.events {
+            if !matches!(&event.to, Recipient::Topic(name) | Recipient::Mail(name) if gateway.private.contains(name))
+            {
+                waiting.insert(event.id);
+            }
+        }
+
+        let waiting_events = waiting.len() as u64;
         let are_safe = !topics.is_empty() && topics.iter().all(|topic| topic.risks().is_empty());
         Ok(Retirement {
-            can_retire: are_safe && waiting_events == 0,
+            can_retire: are_safe && waiting_events == 0 && !owed.is_partial,
+            more_may_wait: owed.is_partial,
             topics,
             waiting_events,
             unposted_files: gateway.running()?.files.unposted(),
@@ -146,9 +162,10 @@ impl Command for CanRetire {
             let name = escaped(topic.name.as_str());
             lines.extend(findings.iter().map(|finding| format!("{name}: {finding}")));
         }
-        if reply.waiting_events > 0 {
+        if reply.waiting_events > 0 || reply.more_may_wait {
+            let at_least = if reply.more_may_wait { "at least " } else { "" };
             let events = pluralize(reply.waiting_events, "event waits", "events wait");
-            lines.push(format!("{events} here; see `nostr-gateway waiting`"));
+            lines.push(format!("{at_least}{events} here; see `nostr-gateway waiting`"));
         }
         lines.extend(lost_files::warning(reply.lost_files));
         if reply.unposted_files > 0 {

@@ -1,10 +1,9 @@
-//! What a new stream inherits from a removed one of the same name. Removing a stream and adding it again is the way
-//! to change it, so its position and its pause are kept.
+//! What a new stream inherits from a removed one of the same name. Its position and its pause are kept.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    pipeline::{StoreError, UpstreamStore},
+    pipeline::{StoreError, UpstreamStore, sending::SendStore},
     store::Store,
     upstream::config::Direction,
 };
@@ -13,15 +12,17 @@ use crate::{
 #[derive(Default, Serialize, Deserialize)]
 pub struct EarlierStreams {
     paused: Vec<String>,
-    /// They have sent to the relay of the new stream.
+    /// They have sent to a relay.
     sending: Vec<String>,
 }
 
 impl EarlierStreams {
-    pub async fn load(store: &Store, url: String) -> Result<Self, StoreError> {
+    pub async fn load(store: &Store) -> Result<Self, StoreError> {
         let tables = store.upstream_tables();
         let paused = tables.paused().await?.into_iter().map(|(name, _)| name).collect();
-        Ok(Self { paused, sending: tables.streams_sending_to(url).await? })
+        let sending =
+            store.sending_streams().await?.iter().map(|stream| stream.name.to_string()).collect();
+        Ok(Self { paused, sending })
     }
 
     /// The warnings for a new stream of this name.
@@ -34,7 +35,8 @@ impl EarlierStreams {
         }
         if direction.is_up() && self.sending.iter().any(|sending| sending == name) {
             warnings.push(
-                "it goes on where the earlier stream of this name stopped, and also sends what was written since"
+                "it goes on where the earlier stream of this name stopped, and also sends what was written since, \
+                 unless that one only received"
                     .to_owned(),
             );
         }

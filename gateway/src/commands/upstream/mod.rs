@@ -1,9 +1,11 @@
-//! Commands that show, add, remove, pause and resume streams.
+//! Commands that show, add, change, remove, pause and resume streams.
 
+mod add;
 mod earlier_streams;
 mod edit;
 mod follow;
 mod probe;
+mod release;
 mod text;
 
 use clap::Args;
@@ -11,14 +13,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-pub use edit::{UpstreamAdd, UpstreamRemove, UpstreamTry};
+pub use add::{UpstreamAdd, UpstreamRemove, UpstreamTry};
+pub use edit::{RecordChange, UpstreamEdit};
+pub use release::{KeptBackList, UpstreamRelease};
 pub(super) use text::table_of;
 
 use super::{Audited, Command, CommandError, Context, Entry, entry};
 use crate::{
     config::stream_warning,
     page::Role,
-    pipeline::DroppedEvent,
+    pipeline::sending::{DroppedEvent, SendStore},
     upstream::{StreamError, StreamReport, config::UpstreamConfig},
 };
 
@@ -31,6 +35,9 @@ pub const ALL: &[Entry] = &[
     entry::<UpstreamAdd>(
         "`url` [`topics`, `follow`, `direction`, `name`, `history`, `kinds` or `filter`, `context`: true, `drop_hidden`: true, `auth`: true, `force`: true]",
     ),
+    entry::<UpstreamEdit>("`name` [`urls`, `direction`, `history`, `kinds` or `filter`]"),
+    entry::<UpstreamRelease>("`plugin`, or `restore`: true, or `import`: true"),
+    entry::<KeptBackList>(""),
     entry::<UpstreamTry>("those of `upstream_add`; only tries the relay"),
 ];
 
@@ -75,8 +82,14 @@ pub struct StreamDetails {
     #[serde(flatten)]
     report: StreamReport,
     config: UpstreamConfig,
-    /// Events that its relays have rejected recently.
+    /// The latest events that it has selected, but that its relays lack.
     dropped: Vec<DroppedEvent>,
+    /// It is from 0.4.0 or earlier, and sends fetched events of any age.
+    #[serde(default)]
+    sends_old_fetched: bool,
+    /// What no stream sends before the operator decides, by cause.
+    #[serde(default)]
+    kept_back: Vec<String>,
 }
 
 impl Command for UpstreamShow {
@@ -87,8 +100,20 @@ impl Command for UpstreamShow {
         let (streams, name) = (&gateway.running()?.streams, &self.name);
         let (config, report) =
             streams.show(name).ok_or_else(|| StreamError::Unknown(name.clone()))?;
-        let dropped = streams.dropped(name).await.map_err(CommandError::failed)?;
-        Ok(StreamDetails { report, config: (*config).clone(), dropped })
+        let dropped = gateway.store.dropped(name.as_str().into()).await?;
+        let sends_old_fetched = gateway.saved_streams().load(name).await?.record.sends_old_fetched;
+        let kept_back = if config.direction.is_up() {
+            KeptBackList {}.run(gateway).await?.lines
+        } else {
+            Vec::new()
+        };
+        Ok(StreamDetails {
+            report,
+            config: (*config).clone(),
+            dropped,
+            sends_old_fetched,
+            kept_back,
+        })
     }
 
     fn audit(&self, _: Option<&StreamDetails>) -> Audited {

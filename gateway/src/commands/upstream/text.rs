@@ -12,6 +12,8 @@ use crate::{
 
 /// Maximum length of a relay's problem in a table.
 const MAX_PROBLEM_CHARS: usize = 100;
+const SENDS_OLD_FETCHED: &str = "also fetched events from before it began, as it did before the upgrade from 0.4.0; \
+                                 a stream of a new name judges them by their date";
 
 pub fn table_of(streams: &[StreamReport]) -> String {
     let row = |stream: &StreamReport| {
@@ -70,11 +72,13 @@ fn counts(counts: impl IntoIterator<Item = (impl Display, impl Display)>) -> Str
     joined(counts.into_iter().map(|(what, count)| format!("{what} {count}")))
 }
 
-pub fn details(StreamDetails { report, config, dropped }: &StreamDetails) -> String {
+pub fn details(
+    StreamDetails { report, config, dropped, sends_old_fetched, kept_back }: &StreamDetails,
+) -> String {
     let status = &report.status;
     let age = duration(unix_now().saturating_sub(report.since));
     let plugins = config.plugins.as_ref().map(joined);
-    let rows = [
+    let mut rows = vec![
         ("name", report.name.clone()),
         ("state", format!("{}, for {age}", state(report))),
         ("direction", plain(status.direction)),
@@ -89,6 +93,11 @@ pub fn details(StreamDetails { report, config, dropped }: &StreamDetails) -> Str
         ("sent", plain(status.sent)),
         ("waiting", format!("{}, for {}", status.waiting, duration(status.lag_s))),
     ];
+    if *sends_old_fetched && config.direction.is_up() {
+        rows.push(("sends", SENDS_OLD_FETCHED.to_owned()));
+    }
+    rows.extend(kept_back.iter().map(|line| ("kept back", line.clone())));
+
     let followed = status.follow.as_ref().map(follow::followed).unwrap_or_default();
     let mut parts = vec![fields(10, rows) + &followed];
     parts.extend(status.relays.iter().map(relay_lines));

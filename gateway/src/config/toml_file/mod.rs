@@ -153,6 +153,24 @@ impl TomlFile {
         Ok(())
     }
 
+    /// Sets a value in one of the tables `[[name]]`.
+    ///
+    /// # Errors
+    /// When there is no such table, or TOML cannot hold the value.
+    pub fn set_in_table(
+        &mut self,
+        name: &str,
+        index: usize,
+        key: &str,
+        value: &Json,
+    ) -> Result<(), EditError> {
+        let item = self.document.get_mut(name).and_then(|tables| tables.get_mut(index));
+        let table = item.and_then(Item::as_table_like_mut).ok_or_else(|| no_table(&[name, key]))?;
+        replace(table, key, to_toml(value)?);
+        self.is_changed = true;
+        Ok(())
+    }
+
     /// Removes a table like `[[name]]`, if it is there.
     ///
     /// # Errors

@@ -17,6 +17,7 @@ import {
 	row,
 	select,
 	signInNotice,
+	stack,
 	table,
 	toast,
 } from "./widgets.js";
@@ -111,10 +112,10 @@ export function streamsCard({ overview, refresh }) {
 		const pause = () => command("upstream_pause", { name }).then(refresh);
 		const resume = () =>
 			afterPreview(verb, "upstream_resume", { name }, () => command("upstream_resume", { name }).then(refresh));
-		const remove = () =>
+		const remove = async () =>
 			confirm(
 				`Remove ${name}?`,
-				"This takes the stream out of the configuration. The events that it has brought stay.",
+				stack("This takes the stream out of the configuration. The events that it has brought stay.", await preview("upstream_remove", { name })),
 				"Remove",
 				() => command("upstream_remove", { name }).then(refresh),
 			);

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use nostr_gateway_protocol::TopicName;
+use nostr_gateway_protocol::{EventId, TopicName};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
@@ -13,6 +13,7 @@ use super::{NO_TOPIC, Record, insert};
 use crate::{
     event_rows,
     memory::topic_versions::ChangeTracker,
+    sending::kept_back,
     topic_members,
     write::{
         name_ids::NameIds,
@@ -23,20 +24,26 @@ use crate::{
 /// Limit on refused events that wait to be recorded. Further ones are dropped, and fetched again.
 const MAX_PENDING: usize = 10_000;
 
+pub(crate) enum Refused {
+    FromPeer(Option<TopicName>, Record),
+    /// With the plugin that has rejected it.
+    FromRelay(EventId, String),
+}
+
 #[derive(Default)]
 pub(crate) struct DiscardQueue {
-    pending: Mutex<Vec<(Option<TopicName>, Record)>>,
+    pending: Mutex<Vec<Refused>>,
     /// A writer command to record them is queued.
     is_scheduled: AtomicBool,
 }
 
 impl DiscardQueue {
     /// Queues a record without blocking.
-    pub fn add(self: &Arc<Self>, writes: &WriteQueue, topic: Option<TopicName>, record: Record) {
+    pub fn add(self: &Arc<Self>, writes: &WriteQueue, refused: Refused) {
         {
             let mut pending = self.pending.lock();
             if pending.len() < MAX_PENDING {
-                pending.push((topic, record));
+                pending.push(refused);
             }
         }
         if self.is_scheduled.swap(true, Ordering::AcqRel) {
@@ -62,7 +69,15 @@ impl DiscardQueue {
         self.is_scheduled.store(false, Ordering::Release);
         let pending = std::mem::take(&mut *self.pending.lock());
         let mut topics = NameIds::topics();
-        for (topic, record) in pending {
+        for refused in pending {
+            let (topic, record) = match refused {
+                Refused::FromPeer(topic, record) => (topic, record),
+                Refused::FromRelay(id, plugin) => {
+                    kept_back::remember(connection, id, "", &plugin)?;
+                    continue;
+                }
+            };
+
             let topic = match topic {
                 Some(name) => topics.get_or_insert(connection, name.as_str())?,
                 None => NO_TOPIC,

@@ -17,6 +17,7 @@ use crate::{
     Store,
     expired_versions::HAS_NO_PROOF,
     memory::topic_versions::ChangeTracker,
+    sending::kept_back,
     write::queue::{WriteCommand, WriteQueue},
 };
 
@@ -201,14 +202,20 @@ pub(crate) fn set_rules_fingerprint(
     connection: &Connection,
     writes: &WriteQueue,
     rules: i64,
+    enforced: Vec<String>,
 ) -> Result<u64, StoreError> {
     use DiscardReason::{Evicted, EvictedStranger, Held, Refused};
     let sql = "SELECT 1 FROM state WHERE name = 'rules' AND value = ?1";
     if connection.prepare(sql)?.exists([rules])? {
         return Ok(0);
     }
-    // Commits the queued refusals of the old rules.
-    writes.send_and_wait(WriteCommand::flush)?;
+
+    // This also commits the queued refusals of the old rules.
+    let keep_back = Box::new(move |connection: &Connection, _: &ChangeTracker| {
+        Ok(kept_back::keep_rejected(connection, &enforced)? as u64)
+    });
+    writes.send_and_wait(|answer| WriteCommand::Run(keep_back, answer))?;
+
     let released = release(connection, writes, Occasion::Changed, ALL_ROWS, |row| {
         is_retried(row.reason) || matches!(row.reason, Refused | Held | Evicted | EvictedStranger)
     })?;

@@ -11,7 +11,7 @@ mod reposts;
 use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
-    LogEntry, Write, WriteOutcome,
+    LogEntry, Origin, Write, WriteOutcome,
     hiding::{Hidden, Hide},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
@@ -21,6 +21,8 @@ use rusqlite::{Connection, Params, params};
 use crate::{
     event_rows,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
+    sending::kept_back,
+    sending::marks,
 };
 
 /// Whether any event is hidden.
@@ -114,7 +116,11 @@ pub(crate) fn apply(
 ) -> rusqlite::Result<()> {
     let may_be_hidden = match outcome {
         WriteOutcome::New(row) => {
-            by_id::restore(connection, memory, row.cast_signed(), &write.event)?
+            let row = row.cast_signed();
+            let is_marked = write.origin == Origin::Import
+                && marks::hide_imported(connection, row, &write.event.id)?;
+            by_id::restore(connection, memory, row, &write.event)?
+                || is_marked
                 || !write.hides.is_empty()
         }
         WriteOutcome::Duplicate => !write.hides.is_empty(),
@@ -180,7 +186,7 @@ fn end(
     Ok(count)
 }
 
-/// Deletes one decision about an event that stays.
+/// Deletes one decision about an event that stays. It no longer keeps the event back, either.
 fn end_one(
     connection: &Connection,
     changed: &ChangeTracker,
@@ -188,6 +194,9 @@ fn end_one(
     hide: &Hide,
 ) -> rusqlite::Result<u64> {
     let (place, plugin) = key(hide);
+    let is_same =
+        "item = (SELECT id FROM events WHERE row = ?1) AND place IN ('', ?2) AND plugin = ?3";
+    kept_back::end(connection, changed, is_same, (row, place, plugin))?;
     end(connection, changed, "event = ?1 AND place = ?2 AND plugin = ?3", (row, place, plugin))
 }
 

@@ -11,7 +11,7 @@ use rusqlite::{Connection, OptionalExtension};
 
 use crate::{
     Store, event_rows, memory::topic_versions::ChangeTracker, query, read::reader_pool::TimeSlice,
-    write::queue::WriteCommand,
+    sending::kept_back, write::queue::WriteCommand,
 };
 
 /// A longer snapshot would keep the write-ahead log from restarting.
@@ -97,10 +97,8 @@ impl HidingStore for Store {
 
     fn undo_hiding(&self, plugin: &str) -> Result<u64, StoreError> {
         let plugin = plugin.to_owned();
-        self.write_hidden(move |connection, changed| {
-            let condition =
-                "plugin = ?1 AND event IN (SELECT event FROM hidden WHERE plugin = ?1 LIMIT ?2)";
-            super::end(connection, changed, condition, (&plugin, UNDO_CHUNK))
+        self.write_hidden(move |connection, _| {
+            Ok(kept_back::replace_hiding(connection, &plugin, UNDO_CHUNK)? as u64)
         })
     }
 

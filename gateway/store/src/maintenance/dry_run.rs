@@ -13,6 +13,7 @@ use std::{
 use nostr_gateway_pipeline::{
     Audience, StoreError,
     budget::{Class, UsedLists},
+    sending::LiveProgress,
 };
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::Connection;
@@ -20,6 +21,7 @@ use serde::Serialize;
 
 use super::{
     hidden_first::HiddenPass,
+    owed_last::OwedRows,
     rule::Rule,
     selection::{self, Evictor},
     size::{self, SizeLimit},
@@ -88,6 +90,8 @@ pub struct RetentionForecast {
     pub size: Option<KindSummaries>,
     /// How many of all these are private.
     pub private: u64,
+    /// How many of those that limits remove have yet to leave the gateway.
+    pub unsent: u64,
     /// What counts for the budgets now.
     pub accounts: Vec<AccountUse>,
 }
@@ -121,9 +125,18 @@ pub fn forecast_retention(
         }
     };
     let Total { events: stored_events, bytes: stored_bytes } = stored;
-    let private = run.marked.borrow().private;
+    let MarkedEvents { private, unsent, .. } = run.marked.take();
     let accounts = accounts::all(&snapshot)?;
-    Ok(RetentionForecast { stored_events, stored_bytes, expired, rules, size, private, accounts })
+    Ok(RetentionForecast {
+        stored_events,
+        stored_bytes,
+        expired,
+        rules,
+        size,
+        private,
+        unsent,
+        accounts,
+    })
 }
 
 fn check_format(connection: &Connection) -> Result<(), StoreError> {
@@ -149,6 +162,8 @@ struct DryRun<'a> {
     now: u64,
     /// The ids of the topics that have rules.
     topics: BTreeSet<i64>,
+    owed: OwedRows,
+    no_senders: LiveProgress,
     marked: RefCell<MarkedEvents>,
 }
 
@@ -161,6 +176,7 @@ struct MarkedEvents {
     /// Those of the current cause.
     kinds: KindSummaries,
     private: u64,
+    unsent: u64,
 }
 
 impl<'a> DryRun<'a> {
@@ -194,6 +210,8 @@ impl<'a> DryRun<'a> {
             used_lists: settings.used_lists.to_vec().into(),
             now,
             topics,
+            owed: OwedRows::default(),
+            no_senders: LiveProgress::default(),
             marked: RefCell::default(),
         })
     }
@@ -280,7 +298,11 @@ impl Evictor for DryRun<'_> {
         false
     }
 
-    fn evict(&self, rows: Vec<i64>, _cause: &'static str) -> Result<u64, StoreError> {
+    fn is_owed(&self, row: i64) -> bool {
+        self.owed.contains(self.database, &self.no_senders, row)
+    }
+
+    fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError> {
         let mut read = self.database.prepare_cached(
             "SELECT kind, created_at, octet_length(json) FROM events WHERE row = ?1",
         )?;
@@ -296,6 +318,7 @@ impl Evictor for DryRun<'_> {
             // The oldest formats have no audience.
             let audience = audience::of_row(self.database, row);
             marked.private += u64::from(audience.is_ok_and(Audience::is_private));
+            marked.unsent += u64::from(cause != selection::EXPIRY && self.is_owed(row));
             let event = EventSummary { events: 1, bytes, oldest: time, newest: time };
             let of_kind = marked.kinds.entry(kind).or_default();
             *of_kind = EventSummary::sum([&*of_kind, &event]);

@@ -11,6 +11,7 @@ use nostr_gateway_protocol::{PublicKey, TopicName};
 
 use super::{
     Maintenance,
+    owed_last::owed_last,
     selection::{CUTOFF_MARGIN_S, Evictor},
     used_lists,
 };
@@ -38,9 +39,9 @@ const PROFILE_SHARE: u64 = 4;
 const OLDEST: &str = "SELECT row, cost, created_at, CASE WHEN kind = 0 THEN EXISTS ( \
         SELECT 1 FROM events AS other INDEXED BY events_by_author \
         WHERE author = events.author AND kind NOT IN (0, 10002)) ELSE 0 END \
-    FROM events INDEXED BY events_by_account WHERE account = ?1 AND row > ?2 ORDER BY row";
+    FROM events INDEXED BY events_by_account WHERE account = ?1 ORDER BY row";
 const NEWEST: &str = "SELECT row, cost, created_at, 0 FROM events INDEXED BY events_by_account \
-    WHERE account = ?1 AND row > ?2 ORDER BY row DESC";
+    WHERE account = ?1 ORDER BY row DESC";
 
 impl Maintenance {
     pub(super) fn keep_budgets(&self) -> Result<(), StoreError> {
@@ -163,9 +164,15 @@ impl Maintenance {
         let lists = used_lists::rows(self, |_| true)?;
         let mut rows = Vec::new();
         for (author, mut bytes) in cuts {
-            for found in oldest.query_map([author], |row| <(i64, i64, u32)>::try_from(row))? {
+            let candidates = oldest.query_map([author], |row| <(i64, i64, u32)>::try_from(row))?;
+            for found in
+                owed_last(candidates, |found| matches!(found, Ok((row, ..)) if self.is_owed(*row)))
+            {
                 let (row, account, cost) = found?;
-                if bytes > 0 && ids.contains(&account) && !lists.contains(&row) {
+                if bytes == 0 {
+                    break;
+                }
+                if ids.contains(&account) && !lists.contains(&row) {
                     bytes = bytes.saturating_sub(cost.into());
                     rows.push(row);
                 }
@@ -201,8 +208,9 @@ pub(super) fn evict_by_arrival(
 ) -> Result<u64, StoreError> {
     let (step, mut removed) = (over.div_ceil(8), 0);
     let lists = used_lists::rows(maintenance, |_| true)?;
-    // The last spared row of each account, and the bytes up to it.
-    let mut spared: HashMap<i64, (i64, u64)> = HashMap::new();
+    // The spared profiles, and their size in each account.
+    let mut spared_rows = HashSet::new();
+    let mut spared_bytes: HashMap<i64, u64> = HashMap::new();
     while over > 0 && !maintenance.is_stopped() {
         let mut topics: HashMap<_, u64> = HashMap::new();
         for used in &accounts {
@@ -215,18 +223,22 @@ pub(super) fn evict_by_arrival(
         let sql = if used.account.pool == Pool::Messages { NEWEST } else { OLDEST };
         let (mut rows, mut freed, mut newest) = (Vec::new(), 0, 0);
         let mut select = maintenance.database.prepare_cached(sql)?;
-        let (after, spared) = spared.entry(used.id).or_default();
-        for found in
-            select.query_map([used.id, *after], |row| <(i64, u32, i64, bool)>::try_from(row))?
-        {
+        let spared = spared_bytes.entry(used.id).or_default();
+        let candidates =
+            select.query_map([used.id], |row| <(i64, u32, i64, bool)>::try_from(row))?;
+        for found in owed_last(
+            candidates,
+            |found| matches!(found, Ok((row, ..)) if maintenance.is_owed(*row)),
+        ) {
             let (row, cost, created_at, is_in_use) = found?;
-            if lists.contains(&row) {
+            if lists.contains(&row) || spared_rows.contains(&row) {
                 continue;
             }
             if is_in_use
                 && *spared + u64::from(cost) <= used.bytes.saturating_sub(over) / PROFILE_SHARE
             {
-                (*after, *spared) = (row, *spared + u64::from(cost));
+                spared_rows.insert(row);
+                *spared += u64::from(cost);
                 continue;
             }
             rows.push(row);

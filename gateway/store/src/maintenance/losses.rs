@@ -5,8 +5,11 @@ use nostr_gateway_pipeline::{
     problems::{Problem, ProblemCode},
 };
 
-use super::size::{EXCEEDED_LIMIT, EXEMPT_KINDS, LIMIT, ORDINARY};
-use crate::Store;
+use super::{
+    Maintenance,
+    size::{EXCEEDED_LIMIT, EXEMPT_KINDS, LIMIT, ORDINARY},
+};
+use crate::{Store, sending::removed_unsent, write::queue::WriteCommand};
 
 /// Names in the table `state`: the size limit whose problem the operator has dismissed, the fingerprint of all limits,
 /// and whether these have removed an event.
@@ -20,6 +23,27 @@ const FORGET_MAIL_RECEIPTS: &str = "UPDATE private_topics \
          SELECT json_group_object(key, json_object('written_at', coalesce(value ->> 'written_at', 0))) \
          FROM json_each(details, '$.mailbox.progress')))) \
      WHERE json_valid(details)";
+
+impl Maintenance {
+    /// Records which of the events that a limit is about to remove have yet to leave.
+    pub(super) fn record_unsent(&self, rows: &[i64]) -> Result<(), StoreError> {
+        let mut unsent = Vec::new();
+        for &row in rows {
+            let destinations = self.owed.destinations(&self.database, &self.memory.senders, row);
+            unsent.extend(destinations.into_iter().map(|to| (row, to)));
+        }
+        if unsent.is_empty() {
+            return Ok(());
+        }
+
+        // It does not wait: on a full disk, the removal must go on without the record.
+        tracing::warn!(deliveries = unsent.len(), "a limit removes events that were not sent yet");
+        self.writes.send(WriteCommand::Run(
+            Box::new(move |connection, _| Ok(removed_unsent::add(connection, &unsent)? as u64)),
+            Box::new(drop),
+        ))
+    }
+}
 
 impl Store {
     /// The problem that the limit removes kept events or cannot be met, unless it was dismissed for this limit.

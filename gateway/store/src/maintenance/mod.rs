@@ -10,6 +10,7 @@ mod eviction;
 mod excess_messages;
 mod hidden_first;
 mod losses;
+mod owed_last;
 mod retention;
 mod retention_filter;
 mod retries;
@@ -68,6 +69,7 @@ use super::{
         queue::{WriteCommand, WriteQueue},
     },
 };
+use owed_last::OwedRows;
 use rule::Rule;
 use selection::Evictor;
 use size::SizeLimit;
@@ -101,6 +103,7 @@ pub(super) struct Maintenance {
     size_limit: Option<SizeLimit>,
     /// A limit has removed events in this run, and that is saved.
     has_evicted: Cell<bool>,
+    owed: OwedRows,
     horizons: retention_filter::Horizons,
     /// The budgets that have evicted events, by pool, topic with a budget of its own, and limit.
     over_budget: RefCell<BTreeSet<(Pool, Option<TopicName>, u64)>>,
@@ -161,6 +164,7 @@ impl Maintenance {
             horizons: retention_filter.horizons.clone(),
             has_evicted: Cell::new(false),
             over_budget: RefCell::default(),
+            owed: OwedRows::default(),
             promoted: None,
             retry_quota: retries::RetryQuota::default(),
             size_limit,
@@ -229,6 +233,7 @@ impl Maintenance {
             .and_then(|()| self.retain())
             .and_then(|()| self.clean_up());
         self.writes.backpressure.release();
+        self.owed = OwedRows::default();
         removed?;
         self.retry(unix_now())?;
         self.joins.clean(&self.database, &self.writes)?;
@@ -369,6 +374,10 @@ impl Evictor for Maintenance {
         matches!(self.stop.try_recv(), Err(crossbeam_channel::TryRecvError::Disconnected))
     }
 
+    fn is_owed(&self, row: i64) -> bool {
+        self.owed.contains(&self.database, &self.memory.senders, row)
+    }
+
     fn chunk(&self) -> usize {
         if self.writes.backpressure.is_flood() { FLOOD_CHUNK } else { CHUNK }
     }
@@ -382,6 +391,10 @@ impl Evictor for Maintenance {
             self.save_numbers(vec![(losses::HAS_EVICTED, 1)])?;
             self.has_evicted.set(true);
         }
+        if cause != selection::EXPIRY {
+            self.record_unsent(&rows)?;
+        }
+
         let (started, head) = (Instant::now(), open::head(&self.database)?);
         self.writes.backpressure.removing(rows.len());
         let removed = self.writes.send_and_wait(|answer| WriteCommand::Evict(rows, answer))?;

@@ -60,7 +60,7 @@ impl Rule {
         connection: &Connection,
         Range { start: from, end: before }: Range<i64>,
         max: usize,
-        skips: impl Fn(i64) -> bool,
+        mut skips: impl FnMut(Found) -> bool,
     ) -> rusqlite::Result<Vec<Found>> {
         let Some(topic) = self.topic(connection)? else { return Ok(Vec::new()) };
         let mut found: Vec<Found> = Vec::new();
@@ -69,7 +69,7 @@ impl Rule {
             let rows = statement.query_map(params_from_iter(values), |row| {
                 Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?))
             })?;
-            for row in rows.filter(|row| !matches!(row, Ok((_, row)) if skips(*row))).take(max) {
+            for row in rows.filter(|row| !matches!(row, Ok(found) if skips(*found))).take(max) {
                 found.push(row?);
             }
             Ok(())

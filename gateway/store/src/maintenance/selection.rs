@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeSet,
+    ops::Range,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -16,6 +17,7 @@ use rusqlite::{Connection, OptionalExtension};
 use super::{
     excess_messages,
     hidden_first::HiddenPass,
+    owed_last::MAX_PASSED,
     rule::{Rule, leaves_room},
     spared::SparedEvents,
     stored_class::{self, CLASSES},
@@ -59,6 +61,8 @@ pub(super) trait Evictor {
     fn chunk(&self) -> usize;
 
     fn is_stopped(&self) -> bool;
+    /// Whether the event has yet to leave the gateway by some way.
+    fn is_owed(&self, row: i64) -> bool;
 
     /// Removes events, and returns how many of them existed.
     fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError>;
@@ -131,7 +135,7 @@ pub(super) fn apply(evictor: &impl Evictor, rule: &Rule) -> Result<AppliedRule, 
 }
 
 /// Removes events that a rule covers until their number or size reaches `left`: lowest class first. Within
-/// a class, hidden events go first, and then the oldest.
+/// a class, hidden events go first, then the oldest, and owed ones last.
 fn remove_by_class(
     evictor: &impl Evictor,
     rule: &Rule,
@@ -180,15 +184,26 @@ pub(super) fn remove_oldest(
         let skips = |row| {
             spared_events.contains(row) || evictor.is_evicted(row) || is_lower && is_higher(row)
         };
-        let (chunk, mut rows, mut newest) = (left.min(evictor.chunk()), Vec::new(), 0);
-        for (created_at, row) in rule.oldest(database, from..before, chunk, skips)? {
+        let chunk = left.min(evictor.chunk());
+        let Step { events, spared_since } = if by_time {
+            Step {
+                events: rule.oldest(database, from..before, chunk, |(_, row)| skips(row))?,
+                spared_since: i64::MAX,
+            }
+        } else {
+            oldest_unless_owed(evictor, rule, from..before, chunk, skips)?
+        };
+
+        let mut rows = Vec::new();
+        let mut newest = 0;
+        for (created_at, row) in events {
             if removed.bytes >= max.bytes {
                 break;
             }
             if max.bytes != Total::ALL.bytes {
                 removed.bytes += size(database, row)?;
             }
-            newest = created_at;
+            newest = created_at.min(spared_since);
             rows.push(row);
         }
         let found = rows.len();
@@ -212,6 +227,46 @@ pub(super) fn remove_oldest(
         }
     }
     Ok(removed)
+}
+
+/// The events that one step removes.
+struct Step {
+    /// With their `created_at`, oldest first.
+    events: Vec<(i64, i64)>,
+    /// The `created_at` of the oldest owed event that it has passed over. The cutoff must not pass that.
+    spared_since: i64,
+}
+
+/// Finds the oldest events that are not owed. Only if there are none, it finds the owed ones.
+fn oldest_unless_owed(
+    evictor: &impl Evictor,
+    rule: &Rule,
+    times: Range<i64>,
+    max: usize,
+    skips: impl Fn(i64) -> bool,
+) -> rusqlite::Result<Step> {
+    let mut passed = Vec::new();
+    let mut events = rule.oldest(evictor.database(), times, max, |(created_at, row)| {
+        if skips(row) {
+            return true;
+        }
+        let is_passed = passed.len() < MAX_PASSED && evictor.is_owed(row);
+        if is_passed {
+            passed.push((created_at, row));
+        }
+        is_passed
+    })?;
+    passed.extend(events.extract_if(.., |(_, row)| evictor.is_owed(*row)));
+    passed.sort_unstable();
+
+    if events.is_empty() {
+        passed.truncate(max);
+        return Ok(Step { events: passed, spared_since: i64::MAX });
+    }
+    Ok(Step {
+        events,
+        spared_since: passed.first().map_or(i64::MAX, |(created_at, _)| *created_at),
+    })
 }
 
 pub(super) fn spared(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<SparedEvents> {

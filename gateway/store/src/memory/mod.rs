@@ -17,7 +17,7 @@ use std::{
     thread::JoinHandle,
 };
 
-use nostr_gateway_pipeline::{Audience, Budgets, Owners};
+use nostr_gateway_pipeline::{Audience, Budgets, Owners, sending::LiveProgress};
 use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
@@ -49,6 +49,7 @@ pub(super) struct MemoryIndex {
     pub next_retry: AtomicU64,
     /// Whether the table `hidden_ids` may have rows; `None` until the writer has looked.
     pub has_hidden_ids: Mutex<Option<bool>>,
+    pub senders: LiveProgress,
     pub newest: Newest,
     pub authors: AuthorNumbers,
     pub events: EventCache,

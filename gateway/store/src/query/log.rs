@@ -7,7 +7,10 @@ use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent};
 use rusqlite::{Connection, Row};
 
 use super::lookup::{place_of, places_of, topic_number};
-use crate::{audience, deletion_targets, event_rows::topics_of, hidden, topic_members::is_member};
+use crate::{
+    audience, deletion_targets, event_rows::topics_of, hidden, sending::kept_back,
+    topic_members::is_member,
+};
 
 pub(super) const FIRSTS: &str = "SELECT row, row, topics.name, origins.name, audience, json, writer FROM events \
          JOIN origins USING (origin) LEFT JOIN topics USING (topic) \
@@ -65,6 +68,35 @@ pub(crate) fn log_after(
         };
         bytes += next.as_ref().map_or(0, |entry| entry.event.json().len());
         entries.extend(next);
+    }
+    with_kept_back(&snapshot, entries)
+}
+
+/// The log entries of the event in this row that come after a position, oldest first.
+pub(crate) fn entries_of(
+    connection: &Connection,
+    row: i64,
+    after: Seq,
+) -> Result<Vec<LogEntry>, StoreError> {
+    let sql =
+        "SELECT ?1 WHERE ?1 > ?2 UNION ALL SELECT seq FROM joins WHERE event = ?1 AND seq > ?2";
+    let mut entries = Vec::new();
+    for seq in
+        connection.prepare_cached(sql)?.query_map([row, after.cast_signed()], |row| row.get(0))?
+    {
+        entries.extend(log_at(connection, i64::cast_unsigned(seq?))?);
+    }
+    with_kept_back(connection, entries)
+}
+
+fn with_kept_back(
+    connection: &Connection,
+    mut entries: Vec<LogEntry>,
+) -> Result<Vec<LogEntry>, StoreError> {
+    if !entries.is_empty() && kept_back::may_be_any(connection)? {
+        for entry in &mut entries {
+            entry.reach.kept_back = kept_back::of_event(connection, &entry.event)?;
+        }
     }
     Ok(entries)
 }

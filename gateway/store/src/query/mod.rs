@@ -25,7 +25,9 @@ mod tests;
 
 pub(super) use count::count;
 pub(super) use ids::ids;
-pub(super) use log::{PAGE_BYTES, RELEASED, SHOWN_AGAIN, TEXT, fetch, log_after, log_at, missing};
+pub(super) use log::{
+    PAGE_BYTES, RELEASED, SHOWN_AGAIN, TEXT, entries_of, fetch, log_after, log_at, missing,
+};
 pub(super) use lookup::topic_number;
 pub(super) use scan::scan;
 pub(super) use select::select;

@@ -47,6 +47,8 @@ pub struct Repaired {
     pub damaged_tables: Vec<String>,
     /// Private topics whose members are no longer known. They count as left.
     pub lost_private_topics: Vec<String>,
+    /// Bans or similar decisions may be lost, so streams send no earlier event before the operator says so.
+    pub is_sending_in_doubt: bool,
     /// The files of private topics that were verified, and stay.
     pub topic_files: u64,
     /// Those that are in `before`, because they are damaged or have lost their rows.
@@ -148,7 +150,7 @@ async fn build(
     let damaged_tables = Vec::from_iter(damaged.await?);
     open::migrate_to(&path, current).await?;
     let was_migrated = version.is_some_and(|version| version < current);
-    let reconcile::Outcome { events, made_private, lost_private_topics } =
+    let reconcile::Outcome { events, made_private, lost_private_topics, is_sending_in_doubt } =
         edit(&path, move |database| reconcile::run(database, was_migrated)).await?;
     let lost_events =
         stored.map(|stored| stored.saturating_sub(events)).filter(|lost| *lost > 0 || is_log_whole);
@@ -162,6 +164,7 @@ async fn build(
         made_private,
         damaged_tables,
         lost_private_topics,
+        is_sending_in_doubt,
         topic_files,
         moved_files,
         before,

@@ -7,6 +7,7 @@ use rusqlite::Connection;
 use crate::{
     event_rows,
     memory::{bloom::BloomFilter, topic_versions::ChangeTracker},
+    sending::streams,
     tag_index,
     totals::{self, WHOLE_STORE},
     write::{
@@ -15,11 +16,17 @@ use crate::{
     },
 };
 
+/// Finds a row if streams have sent, and a table is damaged that says what they must not send.
+const SENDING_IN_DOUBT: &str = "SELECT 1 FROM repair_damaged WHERE name IN \
+    ('moderation', 'hidden', 'hidden_ids', 'kept_back', 'gone', 'joins', 'origins', 'upstream_records') \
+    AND EXISTS (SELECT 1 FROM upstream_up UNION ALL SELECT 1 FROM upstream_records)";
+
 /// What the new database holds.
 pub(super) struct Outcome {
     pub events: u64,
     pub made_private: u64,
     pub lost_private_topics: Vec<String>,
+    pub is_sending_in_doubt: bool,
 }
 
 /// `was_migrated` means that the damaged database had an earlier schema.
@@ -32,7 +39,11 @@ pub(super) fn run(database: &mut Connection, was_migrated: bool) -> rusqlite::Re
              SELECT row FROM events WHERE origin NOT IN (SELECT origin FROM origins)",
         )?;
     }
+    let is_sending_in_doubt = transaction.prepare(SENDING_IN_DOUBT)?.exists([])?;
     transaction.execute_batch(include_str!("reconcile.sql"))?;
+    if is_sending_in_doubt {
+        streams::save_doubt(&transaction, 0)?;
+    }
     transaction.commit()?;
     tag_index::fill_if_missing(database)?;
     deletion_requests::apply_stored_requests(database)?;
@@ -45,7 +56,12 @@ pub(super) fn run(database: &mut Connection, was_migrated: bool) -> rusqlite::Re
         .query_map([], |row| row.get(0))?
         .collect::<rusqlite::Result<_>>()?;
     let events = totals::total(database, WHOLE_STORE, |_| true)?.events;
-    Ok(Outcome { events, made_private: made_private.unsigned_abs(), lost_private_topics })
+    Ok(Outcome {
+        events,
+        made_private: made_private.unsigned_abs(),
+        lost_private_topics,
+        is_sending_in_doubt,
+    })
 }
 
 /// Removes the events that have a tombstone. Checks all, because a disk that loses a write leaves the earlier

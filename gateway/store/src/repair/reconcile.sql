@@ -111,6 +111,12 @@ UPDATE joins SET origin = (SELECT origin FROM origins WHERE name = 'import')
     WHERE origin IN (SELECT origin FROM repair_origins);
 DROP TABLE repair_origins;
 
+-- What the operator has hidden by its id is hidden again.
+INSERT OR IGNORE INTO hidden SELECT row, place, '', reason, NULL, hidden_at FROM hidden_ids
+    JOIN events ON substr(events.id, 1, 8) = substr(hidden_ids.id, 1, 8) AND events.id = hidden_ids.id;
+DELETE FROM upstream_dropped WHERE length(id) <> 32;
+DELETE FROM removed_unsent WHERE length(id) <> 32;
+DELETE FROM kept_back WHERE length(item) <> 32;
 DELETE FROM hidden WHERE event NOT IN (SELECT row FROM events);
 DELETE FROM unhidden WHERE event NOT IN (SELECT row FROM events);
 

@@ -14,7 +14,7 @@ use rusqlite::{Connection, Row};
 use crate::{
     audience,
     audience::{ISOLATED, PRIVATE},
-    event_rows, open,
+    open,
     removed_private::address_key,
     review_queue,
 };
@@ -70,23 +70,6 @@ impl Aside {
     /// The events that wait for a review or a job.
     pub fn reviews(&self) -> Result<Vec<PendingReview>, StoreError> {
         self.select("SELECT * FROM review_queue", |row| review_queue::read(row).map(Some))
-    }
-
-    /// The stored events that wait to be shared or delivered, or whose delivery has failed. Oldest first.
-    pub fn waiting_events(&self) -> Result<Vec<(Event, Placement)>, StoreError> {
-        let sql = "SELECT id FROM held_events UNION SELECT id FROM deliveries \
-                   WHERE state IN ('pending', 'failed') AND channel <> 'stream'";
-        let mut rows =
-            self.select(sql, |row| event_rows::row_of(&self.0, &EventId(row.get(0)?)))?;
-        rows.sort_unstable();
-        let mut events = Vec::new();
-        for row in rows {
-            events.push((
-                event_rows::read_event(&self.0, row)?,
-                audience::placement_of(&self.0, row)?,
-            ));
-        }
-        Ok(events)
     }
 
     pub fn private_topics(&self) -> Result<Vec<SavedPrivateTopic>, StoreError> {

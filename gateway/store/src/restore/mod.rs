@@ -2,6 +2,7 @@
 
 mod aside;
 mod rows;
+mod sending;
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,7 @@ use nostr_gateway_protocol::{EventId, TopicName};
 
 pub use aside::{Aside, StoredRequest};
 pub use rows::TableRows;
+pub use sending::{UnsentEvent, Withholdings};
 
 use crate::{Store, event_rows, review_queue};
 

@@ -8,6 +8,7 @@ use rusqlite::{Connection, OpenFlags, params};
 
 use crate::{
     Store, open,
+    sending::kept_back,
     write::{
         queue::{Change, WriteCommand},
         wal_sync,
@@ -57,32 +58,37 @@ impl KvStore for Store {
 /// # Errors
 /// When the database cannot be changed.
 pub fn forget_plugin(data_dir: &Path, plugin: &str) -> Result<(), StoreError> {
-    delete_offline(data_dir, "plugin_kv", &Namespace::public(plugin).to_string())?;
-    delete_offline(data_dir, "plugin_kv", plugin)
+    let Some(connection) = open_offline(data_dir, "plugin_kv")? else { return Ok(()) };
+    let sql = "DELETE FROM plugin_kv WHERE plugin IN (?1, ?2)";
+    connection.execute(sql, (plugin, Namespace::public(plugin).to_string()))?;
+    Ok(())
 }
 
-/// Like [`forget_plugin`], but shows the events that the plugin has hidden.
+/// Like [`forget_plugin`], but shows the events that the plugin has hidden, and keeps them back from relays. Returns
+/// their number. In a database of an earlier format, the next start does that.
 ///
 /// # Errors
 /// When the database cannot be changed.
-pub fn undo_hiding(data_dir: &Path, plugin: &str) -> Result<(), StoreError> {
-    delete_offline(data_dir, "hidden", plugin)
+pub fn undo_hiding(data_dir: &Path, plugin: &str) -> Result<u64, StoreError> {
+    let Some(connection) = open_offline(data_dir, "kept_back")? else { return Ok(0) };
+    let sql = "SELECT count(DISTINCT event) FROM hidden WHERE plugin = ?1";
+    let events: i64 = connection.query_row(sql, [plugin], |row| row.get(0))?;
+    kept_back::replace_hiding(&connection, plugin, u32::MAX)?;
+    Ok(events.cast_unsigned())
 }
 
-fn delete_offline(data_dir: &Path, table: &str, plugin: &str) -> Result<(), StoreError> {
+/// `None` unless there is a database with this table.
+fn open_offline(data_dir: &Path, table: &str) -> Result<Option<Connection>, StoreError> {
     let file = data_dir.join("gateway.db");
     if !file.exists() {
-        return Ok(());
+        return Ok(None);
     }
-    // Closing the database below copies the log.
+    // Closing the database copies the log.
     wal_sync::settle_at_start(&file).map_err(|error| StoreError::Other(error.to_string()))?;
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(file, flags)?;
     connection.busy_timeout(BUSY_TIMEOUT)?;
-    if connection.table_exists(None, table)? {
-        connection.execute(&format!("DELETE FROM {table} WHERE plugin = ?1"), [plugin])?;
-    }
-    Ok(())
+    Ok(connection.table_exists(None, table)?.then_some(connection))
 }
 
 fn apply(connection: &Connection, change: &KvChange) -> rusqlite::Result<()> {

@@ -12,7 +12,7 @@ use nostr_gateway_protocol::{Network, PublicKey, TopicName};
 use rusqlite::Connection;
 
 use super::moderation::{DELETE_ITEM, PUT_ITEM, forget_banned, record_lifted_ban};
-use crate::{Store, memory::topic_versions::ChangeTracker};
+use crate::{Store, memory::topic_versions::ChangeTracker, sending::kept_back};
 
 pub(crate) const LISTED_KEYS: &str = "allowed_pubkeys";
 pub(super) const BANNED_KEYS: &str = "banned_pubkeys";
@@ -120,6 +120,7 @@ fn apply(connection: &Connection, changed: &ChangeTracker, edit: &Edit) -> rusql
             connection.execute(DELETE_ITEM, ban_columns(*ban))?;
             if let Ban::Key(key) = ban {
                 forget_banned(connection, changed)?;
+                kept_back::end(connection, changed, "item = ?1", [key.0])?;
                 record_lifted_ban(connection, BANNED_KEYS, &key.to_string())?;
             }
         }

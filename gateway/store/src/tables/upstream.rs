@@ -1,4 +1,4 @@
-//! The tables of upstream streams: cursors, dropped events, pauses and the limits of relays.
+//! The tables of upstream streams: the progress of backfills, pauses and the limits of relays.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use nostr_gateway_pipeline::{
     Span, StoreError,
     origin::relay_name,
     upstream_store::{
-        DroppedEvent, LiftedBan, MAX_CURSORS, MAX_DROPPED, MAX_REASON, MAX_SPANS, PublishCursor,
-        QueryPartId, Receipt, SavedLimit, StreamRelay, UpstreamStore,
+        LiftedBan, MAX_CURSORS, MAX_SPANS, QueryPartId, Receipt, SavedLimit, StreamRelay,
+        UpstreamStore,
     },
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey};
@@ -21,15 +21,6 @@ use crate::stream_retries;
 pub struct UpstreamTables(pub(super) SmallTables);
 
 impl UpstreamTables {
-    /// The streams that have a position for sending to this relay, removed ones included.
-    ///
-    /// # Errors
-    /// When the database cannot be read.
-    pub async fn streams_sending_to(&self, url: String) -> Result<Vec<String>, StoreError> {
-        let query = sqlx::query_scalar("SELECT stream FROM upstream_up WHERE url = ?1").bind(url);
-        query.fetch_all(&self.0.readers).await.map_err(read_failed)
-    }
-
     async fn read_down(&self, of: StreamRelay, part: QueryPartId) -> Result<Vec<Span>, StoreError> {
         let query = sqlx::query_scalar(
             "SELECT complete FROM upstream_down WHERE stream = ?1 AND url = ?2 AND part = ?3",
@@ -91,80 +82,6 @@ impl UpstreamTables {
             )
         });
         saved.await.map(drop)
-    }
-
-    async fn read_up(&self, of: StreamRelay) -> Result<Option<PublishCursor>, StoreError> {
-        let query = sqlx::query_as(
-            "SELECT seq, began, since, written_at FROM upstream_up WHERE stream = ?1 AND url = ?2",
-        )
-        .bind(of.stream.to_string())
-        .bind(of.url.to_string());
-        let row: Option<(i64, i64, i64, i64)> =
-            query.fetch_optional(&self.0.readers).await.map_err(read_failed)?;
-        Ok(row.map(|(seq, started_at, since, saved_at)| PublishCursor {
-            seq: seq.cast_unsigned(),
-            started_at: started_at.cast_unsigned(),
-            since: since.cast_unsigned(),
-            saved_at: saved_at.cast_unsigned(),
-        }))
-    }
-
-    async fn write_up(
-        &self,
-        of: StreamRelay,
-        cursor: PublishCursor,
-        dropped: Vec<DroppedEvent>,
-    ) -> Result<(), StoreError> {
-        let [seq, started_at, since, saved_at] =
-            [cursor.seq, cursor.started_at, cursor.since, cursor.saved_at].map(number);
-        let saved = self.0.change(move |connection, _| {
-            connection.execute(
-                "INSERT OR REPLACE INTO upstream_up (stream, url, seq, began, since, written_at) \
-                 VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
-                (&*of.stream, &*of.url, seq, started_at, since, saved_at),
-            )?;
-            connection.execute(
-                "DELETE FROM upstream_up WHERE (stream, url) IN (SELECT stream, url \
-                 FROM upstream_up ORDER BY written_at > unixepoch(), written_at DESC, \
-                 stream, url LIMIT -1 OFFSET ?1)",
-                [number(MAX_CURSORS)],
-            )?;
-            if dropped.is_empty() {
-                return Ok(0);
-            }
-            // More than this would be deleted again below.
-            let skipped = dropped.len().saturating_sub(MAX_DROPPED);
-            for event in dropped.iter().skip(skipped) {
-                let reason: String = event.reason.chars().take(MAX_REASON).collect();
-                connection.execute(
-                    "INSERT INTO upstream_dropped (stream, url, id, at, reason) \
-                     VALUES (?1, ?2, ?3, ?4, ?5)",
-                    (&*of.stream, &*event.url, event.id.0, number(event.at), reason),
-                )?;
-            }
-            connection.execute(
-                "DELETE FROM upstream_dropped WHERE stream = ?1 AND number IN (SELECT number \
-                 FROM upstream_dropped WHERE stream = ?1 ORDER BY number DESC LIMIT -1 OFFSET ?2)",
-                (&*of.stream, number(MAX_DROPPED)),
-            )
-        });
-        saved.await.map(drop)
-    }
-
-    async fn read_dropped(&self, stream: Arc<str>) -> Result<Vec<DroppedEvent>, StoreError> {
-        let query = sqlx::query_as(
-            "SELECT url, id, at, reason FROM upstream_dropped WHERE stream = ?1 \
-             ORDER BY number DESC LIMIT ?2",
-        )
-        .bind(stream.to_string())
-        .bind(number(MAX_DROPPED));
-        let rows: Vec<(String, Vec<u8>, i64, String)> =
-            query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
-        let events = rows.into_iter().filter_map(|(url, id, at, reason)| {
-            let id = EventId(id.try_into().ok()?);
-            Some(DroppedEvent { url: url.into(), id, at: at.cast_unsigned(), reason })
-        });
-        Ok(events.collect())
     }
 
     async fn read_limits(&self, url: Arc<str>) -> Result<Vec<SavedLimit>, StoreError> {
@@ -328,22 +245,6 @@ impl UpstreamStore for UpstreamTables {
         Box::pin(self.write_destination(stream, fingerprint))
     }
 
-    fn publish_cursor(
-        &self,
-        of: StreamRelay,
-    ) -> BoxFuture<'_, Result<Option<PublishCursor>, StoreError>> {
-        Box::pin(self.read_up(of))
-    }
-
-    fn save_publish_cursor(
-        &self,
-        of: StreamRelay,
-        cursor: PublishCursor,
-        dropped: Vec<DroppedEvent>,
-    ) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(self.write_up(of, cursor, dropped))
-    }
-
     fn save_receipts(
         &self,
         url: Arc<str>,
@@ -398,10 +299,6 @@ impl UpstreamStore for UpstreamTables {
         Box::pin(self.read_lifted_bans(after))
     }
 
-    fn dropped(&self, stream: Arc<str>) -> BoxFuture<'_, Result<Vec<DroppedEvent>, StoreError>> {
-        Box::pin(self.read_dropped(stream))
-    }
-
     fn paused(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
         Box::pin(self.read_paused())
     }
@@ -448,18 +345,10 @@ mod tests {
         assert_eq!(tables.covered_spans(a.clone(), u64::MAX).await.unwrap(), complete);
         assert_eq!(tables.covered_spans(a.clone(), 1).await.unwrap(), []);
         assert_eq!(tables.covered_spans(b.clone(), u64::MAX).await.unwrap(), []);
-
-        let up =
-            PublishCursor { seq: 5, started_at: 3, since: 1_700_000_000, saved_at: 1_700_000_009 };
-        tables.save_publish_cursor(b.clone(), up, Vec::new()).await.unwrap();
-        let on = PublishCursor { seq: 6, ..up };
-        tables.save_publish_cursor(b.clone(), on, Vec::new()).await.unwrap();
-        assert_eq!(tables.publish_cursor(b).await.unwrap(), Some(on));
-        assert_eq!(tables.publish_cursor(a).await.unwrap(), None);
     }
 
     #[tokio::test]
-    async fn the_oldest_spans_and_dropped_events_are_deleted() {
+    async fn the_oldest_spans_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(&dir).await;
         let tables = store.upstream_tables();
@@ -468,25 +357,6 @@ mod tests {
         let complete: Vec<Span> = (0..20).map(span).collect();
         tables.save_covered_spans(of.clone(), 1, complete.clone()).await.unwrap();
         assert_eq!(tables.covered_spans(of.clone(), 1).await.unwrap(), complete[20 - MAX_SPANS..]);
-
-        let event = |n: u8| DroppedEvent {
-            url: "wss://a".into(),
-            id: EventId([n; 32]),
-            at: u64::from(n),
-            reason: "x".repeat(1_000),
-        };
-        let up = PublishCursor { seq: 1, started_at: 0, since: 0, saved_at: 0 };
-        let other = relay("t", "wss://a");
-        tables.save_publish_cursor(other, up, vec![event(200)]).await.unwrap();
-        for n in 0..3 {
-            let dropped = (0..60).map(|m| event(60 * n + m)).collect();
-            tables.save_publish_cursor(of.clone(), up, dropped).await.unwrap();
-        }
-        let dropped = tables.dropped("s".into()).await.unwrap();
-        let at: Vec<u64> = dropped.iter().map(|event| event.at).collect();
-        assert_eq!(at, (80..180).rev().collect::<Vec<_>>());
-        assert_eq!(dropped[0].reason.len(), MAX_REASON);
-        assert_eq!(tables.dropped("t".into()).await.unwrap().len(), 1);
     }
 
     #[tokio::test]

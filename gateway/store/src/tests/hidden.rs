@@ -1,8 +1,9 @@
 //! Tests of hidden events.
 
 use nostr_gateway_pipeline::{
-    Previous, PublishCursor, StreamRelay, UpstreamStore,
+    Previous, StreamRelay,
     hiding::{Hidden, Hide, HidingChange, HidingStore, Selection},
+    sending::SendStore,
 };
 
 use super::*;
@@ -116,17 +117,23 @@ async fn every_way_of_showing_an_event_again_logs_it_for_streams() {
     let undo = || assert_eq!(store.undo_hiding("p").unwrap(), 1);
 
     hide(&store, 1, None);
-    assert_eq!(new_entries(&undo).await, [], "no stream sends");
+    assert_eq!(new_entries(&|| replace(by_plugin(None), Vec::new())).await, [], "no stream sends");
     let relay = StreamRelay { stream: "s".into(), url: "wss://a".into() };
-    let cursor = PublishCursor { seq: 2, started_at: 0, since: 0, saved_at: 0 };
-    store.upstream_tables().save_publish_cursor(relay, cursor, Vec::new()).await.unwrap();
+    store.save_answers(relay, Some(Default::default()), Default::default()).await.unwrap();
 
     hide(&store, 1, None);
     let new_reason = Hide { reason: "dull".to_owned(), ..by_plugin(None) };
     assert_eq!(new_entries(&|| replace(by_plugin(None), vec![new_reason.clone()])).await, []);
     let narrow = || replace(new_reason.clone(), vec![by_plugin(Some("a"))]);
     assert_eq!(new_entries(&narrow).await, shown_in(&["b"]));
-    assert_eq!(new_entries(&undo).await, shown_in(&["a", "b"]));
+    assert_eq!(new_entries(&undo).await, [], "turning a plugin off is no decision");
+    assert_eq!(store.kept_back_among(vec![note.id]).await.unwrap().len(), 1);
+    hide(&store, 1, Some("a"));
+    assert_eq!(
+        new_entries(&|| replace(by_plugin(Some("a")), Vec::new())).await,
+        shown_in(&["a", "b"])
+    );
+    assert!(store.kept_back_among(vec![note.id]).await.unwrap().is_empty());
 
     hide(&store, 1, None);
     let show_author = || store.show_authors(vec![note.pubkey]).unwrap();

@@ -13,6 +13,7 @@ use crate::{
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
     removed_private, review_queue,
+    sending::kept_back,
     tag_index::{self, TagIndex},
     tag_keys::tag_key,
     totals::WHOLE_STORE,
@@ -73,6 +74,9 @@ pub(crate) fn remove_row(
     connection.prepare_cached("DELETE FROM events WHERE row = ?1")?.execute([row])?;
     if event.identifier().is_some() {
         connection.prepare_cached("DELETE FROM older_versions WHERE event = ?1")?.execute([row])?;
+    }
+    if why == DiscardReason::Evicted {
+        kept_back::remember_hiding(connection, row, event.id)?;
     }
     hidden::clear(connection, row)?;
     files::notes::remove(connection, changed, &event.id)?;

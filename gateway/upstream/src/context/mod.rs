@@ -32,7 +32,9 @@ use std::{
     },
 };
 
-use nostr_gateway_pipeline::{StoreError, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{
+    StoreError, StreamRelay, sending::SendSettings, upstream_store::QueryPartId,
+};
 use nostr_gateway_protocol::{Event, context::Want};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -43,10 +45,7 @@ pub use note::{Lead, Note};
 use passes::Passed;
 pub use stream::StreamContext;
 
-use crate::{
-    publish::{AnswerSelection, PublishSelection},
-    relay_query::RelayQuery,
-};
+use crate::{publish::AnswerSelection, relay_query::RelayQuery};
 
 /// Notes of this age get their context live.
 const LIVE_S: u64 = 7 * 86_400;
@@ -77,7 +76,7 @@ pub struct RelayContext {
     url: Arc<str>,
     demand: watch::Receiver<RelayQuery>,
     /// What the stream sends there.
-    sent: Option<PublishSelection>,
+    sent: Option<(StreamRelay, SendSettings)>,
     pending: Mutex<Pending>,
     passed: Mutex<Passed>,
     status: Mutex<ContextStatus>,
@@ -137,7 +136,7 @@ impl RelayContext {
         stream: Arc<StreamContext>,
         url: Arc<str>,
         demand: watch::Receiver<RelayQuery>,
-        sent: Option<PublishSelection>,
+        sent: Option<(StreamRelay, SendSettings)>,
     ) -> Self {
         Self {
             stream,
@@ -174,8 +173,8 @@ impl RelayContext {
     }
 
     async fn is_sent_reply(&self, event: &Event) -> Result<bool, StoreError> {
-        let Some(sent) = &self.sent else { return Ok(false) };
-        AnswerSelection::new(sent, &*self.stream.reader).is_sent_reply(event).await
+        let Some((relay, settings)) = &self.sent else { return Ok(false) };
+        AnswerSelection::new(relay, settings, &*self.stream.reader).is_sent_reply(event).await
     }
 
     fn add_refused(&self, wants: impl Iterator<Item = Want>, rules: u64) {

@@ -10,8 +10,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Audience, EventReader, LocalReason, LogEntry, LogTail, PrivateTopics, Seq,
-    origin::is_from_relay,
+    Audience, EventReader, LocalReason, LogEntry, LogTail, Seq, StreamRelay, origin::is_from_relay,
 };
 use nostr_gateway_protocol::{Event, context::Want, normal_url};
 use nostr_gateway_sys::recent_set::RecentSet;
@@ -19,10 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Lead, Note, RelayContext};
-use crate::{
-    StreamSetup, UpstreamConfig, publish::PublishSelection, quota::DailyQuota,
-    relay_query::RelayQuery,
-};
+use crate::{StreamSetup, UpstreamConfig, quota::DailyQuota, relay_query::RelayQuery};
 
 /// Wants that are not passed on again, and for how long.
 const MAX_FORWARDED: usize = 50_000;
@@ -34,7 +30,6 @@ pub struct StreamContext {
     pub(super) config: Arc<UpstreamConfig>,
     pub(super) reader: Arc<dyn EventReader>,
     pub(super) quota: DailyQuota,
-    private: PrivateTopics,
     /// Held from the check of the limits to the commit, so that relays cannot exceed them together.
     pub(super) admitting: tokio::sync::Mutex<()>,
     relays: Mutex<Vec<Weak<RelayContext>>>,
@@ -49,7 +44,6 @@ impl StreamContext {
         Arc::new(Self {
             config: config.clone(),
             reader: setup.reader.clone(),
-            private: setup.private.clone(),
             quota: DailyQuota::of_context(config, "", setup.store.clone()),
             admitting: tokio::sync::Mutex::default(),
             relays: Mutex::default(),
@@ -69,7 +63,8 @@ impl StreamContext {
         demand: watch::Receiver<RelayQuery>,
     ) -> Arc<RelayContext> {
         let sent = if self.config.direction.is_up() {
-            Some(PublishSelection::new(&self.config, url.clone(), self.private.clone()))
+            let relay = StreamRelay { stream: self.config.name.as_str().into(), url: url.clone() };
+            Some((relay, self.config.send_settings()))
         } else {
             None
         };

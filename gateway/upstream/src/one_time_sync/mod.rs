@@ -7,7 +7,9 @@ mod transfer;
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::{EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target};
+use nostr_gateway_pipeline::{
+    EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target, sending::SendStore,
+};
 use nostr_gateway_protocol::{EventId, Filter, TopicName};
 use nostr_gateway_sys::{pacer::Pacer, plural::pluralize, tasks::Tasks};
 use parking_lot::{Mutex, MutexGuard};
@@ -56,6 +58,7 @@ pub struct SyncRequest {
 pub struct SyncServices {
     pub ingest: Ingest,
     pub reader: Arc<dyn EventReader>,
+    pub sending: Arc<dyn SendStore>,
     pub private: PrivateTopics,
     pub options: RelayClientOptions,
     pub relays: Relays,
@@ -97,6 +100,26 @@ pub struct SyncCounts {
     pub withheld: u64,
     /// Events that are never shared, like protected and expired ones, or that a plugin withheld.
     pub stayed: u64,
+    pub left_out: LeftOut,
+}
+
+/// The matching events that are not offered to the relay, by cause. It may have some of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct LeftOut {
+    /// Copies and old events, which are sent only if the filter names their authors.
+    pub local: u64,
+    pub hidden: u64,
+    /// Messages, drafts, protected events, and those of private topics.
+    pub private: u64,
+    /// The relay lacks these. `upstream release` lets them go.
+    pub kept_back: u64,
+    /// So many events match that only those that are kept back were counted.
+    pub is_partial: bool,
+    /// The command line that sends the owners' local events, if they have any.
+    pub owners_command: Option<String>,
+    /// The command lines that let go what is kept back.
+    pub release_commands: Vec<String>,
 }
 
 /// The figures of a running sync.
@@ -228,7 +251,7 @@ async fn connect_and_sync(
 ) -> Result<(), RelaySyncError> {
     let client = connect(parts, wanted, tasks).await?;
     let source = source(parts, wanted, counts);
-    let run = SyncRun { parts, wanted, counts, tasks, client, source };
+    let run = SyncRun { parts, wanted, counts, tasks, client, source, accepted: Mutex::default() };
     let have = run.compare().await?;
     let malformed = run.client.stats().malformed;
     if malformed > 0 {
@@ -237,9 +260,12 @@ async fn connect_and_sync(
     }
     let refused_values = run.client.refused_values(&wanted.filter);
     if wanted.up {
+        let have = run.without_kept_back(have).await?;
         counts.change().missing_there = have.len() as u64;
         if !wanted.dry_run {
-            run.publish(have).await?;
+            let published = run.publish(have).await;
+            run.save_accepted().await?;
+            published?;
         }
     }
     if wanted.down && refused_values > 0 {
@@ -303,6 +329,8 @@ struct SyncRun<'r> {
     tasks: &'r Tasks,
     client: Connection,
     source: IntakeSource,
+    /// Sent events that are not recorded yet.
+    accepted: Mutex<Vec<EventId>>,
 }
 
 impl SyncRun<'_> {

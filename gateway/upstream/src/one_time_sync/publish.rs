@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use nostr_gateway_pipeline::{Role, Scope, StoreError};
+use nostr_gateway_pipeline::{Role, Scope, StoreError, StreamRelay, sending::Answers};
 use nostr_gateway_protocol::{Event, EventId, Filter};
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +19,9 @@ use crate::{
 
 /// Events that are read from the store at once.
 const IDS: usize = 200;
-/// Events sent to the relay and not yet answered.
+/// Accepted events that are recorded in one commit.
+const MAX_UNSAVED: usize = 10_000;
+/// Events sent to the relay and not yet answered. The relay's own window is narrower at first.
 const MAX_UNACKED: usize = 32;
 /// How often an event is sent that the relay refuses without a clear reason, and the delay in between.
 const MAX_REFUSALS: u32 = 3;
@@ -42,10 +44,38 @@ struct Offer {
 }
 
 impl SyncRun<'_> {
+    /// Leaves out the events that are kept back, and counts them.
+    pub(super) async fn without_kept_back(
+        &self,
+        ids: Vec<EventId>,
+    ) -> Result<Vec<EventId>, StoreError> {
+        let mut others = Vec::new();
+        for ids in ids.chunks(IDS) {
+            let kept = self.parts.sending.kept_back_among(ids.to_vec()).await?;
+            self.counts.change().left_out.kept_back += kept.len() as u64;
+            others.extend(ids.iter().filter(|id| !kept.contains(id)));
+        }
+        Ok(others)
+    }
+
+    /// Records what the relay has accepted, so that no stream lists it as unsent any longer.
+    pub(super) async fn save_accepted(&self) -> Result<(), StoreError> {
+        let accepted = std::mem::take(&mut *self.accepted.lock());
+        let relay = StreamRelay { stream: SYNC_NAME.into(), url: self.source.url.clone() };
+        self.parts
+            .sending
+            .save_answers(relay, None, Answers { accepted, dropped: Vec::new() })
+            .await
+    }
+
     /// Sends events to the relay, except those that are never shared.
     pub(super) async fn publish(&self, ids: Vec<EventId>) -> Result<(), RelaySyncError> {
         let mut client = self.client.clone();
         for ids in ids.chunks(IDS) {
+            if self.accepted.lock().len() >= MAX_UNSAVED {
+                self.save_accepted().await?;
+            }
+
             let mut offers = self.offers(ids).await?;
             while !offers.is_empty() {
                 if client.is_closed() {
@@ -83,6 +113,7 @@ impl SyncRun<'_> {
             // An event without an origin has just been removed.
             let Some(origin) = origins.remove(&event.id) else { continue };
             let outgoing = Outgoing {
+                is_of_owner: self.parts.ingest.budgets().owners().contains(&event.pubkey),
                 event,
                 stream: SYNC_NAME.into(),
                 topics: self.wanted.topic.iter().cloned().collect(),
@@ -122,7 +153,10 @@ impl SyncRun<'_> {
                 Ok(is_gone.then_some(Withholding::Removed))
             };
             match client.send(&offer.outgoing, look_up).await {
-                SendResult::Accepted { .. } => self.counts.change().sent += 1,
+                SendResult::Accepted { .. } => {
+                    self.counts.change().sent += 1;
+                    self.accepted.lock().push(offer.outgoing.event.id);
+                }
                 SendResult::Withheld(_)
                 | SendResult::Refused { refusal: PublishRefusal::Expiring, .. } => {
                     self.counts.change().stayed += 1;

@@ -10,8 +10,9 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Audience, DroppedEvent, EventReader, LogEntry, Origin, PublishCursor, Reach, Role, Scope, Seq,
-    StoreError, Viewer, budget, context::Referenced,
+    EventReader, LogEntry, Origin, Role, Scope, Seq, StoreError, StreamRelay, Viewer,
+    context::Referenced, origin::is_from_relay, sending::Chosen, sending::PublishSelection,
+    sending::SendSettings,
 };
 use nostr_gateway_protocol::{
     Event, Filter, PublicKey,
@@ -20,10 +21,6 @@ use nostr_gateway_protocol::{
     references::Reference,
 };
 use nostr_gateway_sys::clock::unix_now;
-use tokio::time::Instant;
-
-use super::{PublishSelection, RelayPublisher, RelayPublisherConfig};
-use crate::quota::DailyQuota;
 
 /// This many of an author's newest events show whether the relay needs their profile.
 const MAX_AUTHOR_EVENTS: u64 = 100;
@@ -38,15 +35,43 @@ pub enum Relation {
 
 /// Decides about one page of the log.
 pub struct AnswerSelection<'s> {
-    choice: &'s PublishSelection,
+    relay: &'s StreamRelay,
+    settings: &'s SendSettings,
     reader: &'s dyn EventReader,
     /// A cache of the members' answers to each target; `None` if the target is not an event of the stream.
     targets: HashMap<Reference, Option<Vec<Referenced>>>,
 }
 
 impl<'s> AnswerSelection<'s> {
-    pub fn new(choice: &'s PublishSelection, reader: &'s dyn EventReader) -> Self {
-        Self { choice, reader, targets: HashMap::new() }
+    pub fn new(
+        relay: &'s StreamRelay,
+        settings: &'s SendSettings,
+        reader: &'s dyn EventReader,
+    ) -> Self {
+        Self { relay, settings, reader, targets: HashMap::new() }
+    }
+
+    /// The entries that are meant for the relay, for themselves or as context.
+    pub async fn choose_from(
+        &mut self,
+        selection: &PublishSelection,
+        entries: Vec<LogEntry>,
+    ) -> Result<Vec<(LogEntry, Chosen)>, StoreError> {
+        let now = unix_now();
+        let mut all = Vec::new();
+        for entry in entries {
+            let Ok(chosen) = selection.choose(&entry, now) else { continue };
+            if !chosen.only_as_context
+                || self.relation(&entry.event, entry.seq).await? == Relation::Context
+            {
+                all.push((entry, chosen));
+            }
+        }
+        Ok(all)
+    }
+
+    fn is_from_relay(&self, origin: &str) -> bool {
+        is_from_relay(origin, &self.relay.stream, &self.relay.url)
     }
 
     /// How an event that the filter does not select belongs to the stream.
@@ -69,7 +94,7 @@ impl<'s> AnswerSelection<'s> {
         author: PublicKey,
         seq: Seq,
     ) -> Result<Relation, StoreError> {
-        let mut scopes = Vec::from_iter(self.choice.topics.iter().cloned().map(Scope::Topic));
+        let mut scopes = Vec::from_iter(self.settings.topics.iter().cloned().map(Scope::Topic));
         if scopes.is_empty() {
             scopes.push(Scope::All);
         }
@@ -82,7 +107,7 @@ impl<'s> AnswerSelection<'s> {
             let mut posts = self.scan(filter, scope).await?;
             posts.retain(|own| context::has_context(own.kind));
             for own in posts {
-                if self.choice.filter.matches(&own)
+                if self.settings.filter.matches(&own)
                     || self.relation_of_answer(&own, seq).await? == Relation::Context
                 {
                     return Ok(Relation::Context);
@@ -99,7 +124,7 @@ impl<'s> AnswerSelection<'s> {
         }
         let stored = self.reader.referenced([Reference::Id(event.id)].into()).await?;
         let is_of_member = |reply: &&Referenced| {
-            reply.is_public_in(&self.choice.topics)
+            reply.is_public_in(&self.settings.topics)
                 && !matches!(Origin::of_log_name(&reply.origin), Origin::Upstream { .. })
         };
         let Some(seq) = stored.all().find(is_of_member).map(|reply| reply.seq) else {
@@ -131,15 +156,15 @@ impl<'s> AnswerSelection<'s> {
     }
 
     async fn answers_to(&self, target: &Reference) -> Result<Option<Vec<Referenced>>, StoreError> {
-        let Self { choice, reader, .. } = self;
+        let Self { settings, reader, .. } = self;
         let names = BTreeSet::from([target.clone()]);
         let stored = reader.referenced(names.clone()).await?;
-        let Some(note) = stored.of(target).iter().find(|note| note.is_public_in(&choice.topics))
+        let Some(note) = stored.of(target).iter().find(|note| note.is_public_in(&settings.topics))
         else {
             return Ok(None);
         };
-        let is_of_stream = choice.is_from_relay(&note.origin)
-            || note.read(*reader).await?.is_some_and(|note| choice.filter.matches(&note));
+        let is_of_stream = self.is_from_relay(&note.origin)
+            || note.read(*reader).await?.is_some_and(|note| settings.filter.matches(&note));
         if !is_of_stream {
             return Ok(None);
         }
@@ -148,121 +173,13 @@ impl<'s> AnswerSelection<'s> {
         Ok(Some(answers))
     }
 
-    fn is_of_member(&self, event: &Referenced) -> bool {
-        event.is_public_in(&self.choice.topics) && !self.choice.is_from_relay(&event.origin)
+    pub fn is_of_member(&self, event: &Referenced) -> bool {
+        event.is_public_in(&self.settings.topics) && !self.is_from_relay(&event.origin)
     }
 
     /// Reads what a relay may get. That leaves out what is hidden in this scope.
     async fn scan(&self, filter: Filter, scope: Scope) -> Result<Vec<Event>, StoreError> {
         let viewer = Arc::new(Viewer::from(Role::Relay { gets_local: false }));
         self.reader.scan(vec![filter], scope, viewer).collect(|event| event).await
-    }
-
-    /// The answers that were stored before the notes in this page. They were unrelated then.
-    pub async fn early_answers(
-        &mut self,
-        page: &[LogEntry],
-        from: &PublishCursor,
-    ) -> Result<Vec<LogEntry>, StoreError> {
-        let Self { choice, reader, .. } = *self;
-        let notes = page.iter().filter(|entry| {
-            choice.filter.matches(&entry.event) || choice.is_from_relay(&entry.origin)
-        });
-        let answers =
-            reader.answers(notes.flat_map(|entry| context::names(&entry.event)).collect()).await?;
-        let mut early = Vec::new();
-        for answer in Vec::from_iter(answers.all().filter(|answer| answer.seq < page[0].seq)) {
-            let is_in_history = answer.seq > from.started_at || answer.created_at >= from.since;
-            if is_in_history
-                && let Some(entry) = self.entry_of(answer).await?
-                && !choice.filter.matches(&entry.event)
-                && self.relation_of_answer(&entry.event, entry.seq).await? == Relation::Context
-            {
-                early.push(entry);
-            }
-        }
-        Ok(early)
-    }
-
-    /// The profiles of these authors that were stored before `seq`. Later ones come with the log.
-    pub async fn profiles(
-        &self,
-        authors: BTreeSet<PublicKey>,
-        seq: Seq,
-    ) -> Result<Vec<LogEntry>, StoreError> {
-        let stored = self
-            .reader
-            .referenced(authors.into_iter().flat_map(context::profile).collect())
-            .await?;
-        let mut profiles = Vec::new();
-        for profile in Vec::from_iter(stored.all().filter(|profile| profile.seq < seq)) {
-            profiles.extend(self.entry_of(profile).await?);
-        }
-        Ok(profiles)
-    }
-
-    /// The first log entry of an event that may be sent, with a topic of the stream.
-    pub async fn entry_of(&self, event: &Referenced) -> Result<Option<LogEntry>, StoreError> {
-        if !self.is_of_member(event) {
-            return Ok(None);
-        }
-        let topic =
-            self.choice.topics.iter().find(|topic| event.placement.topics.contains(topic)).cloned();
-        let filter = Filter { ids: Some(vec![event.id]), limit: Some(1), ..Filter::default() };
-        let scope = topic.clone().map_or(Scope::All, Scope::Topic);
-        let Some(found) = self.scan(filter, scope).await?.pop() else { return Ok(None) };
-        Ok(Some(LogEntry {
-            seq: event.seq,
-            event: Arc::new(found),
-            topic,
-            reach: Reach::first(Audience::Public),
-            origin: event.origin.as_str().into(),
-        }))
-    }
-}
-
-impl RelayPublisher {
-    /// Queues a page of the log, with its context. It is safe to cancel, because it changes nothing before its last
-    /// wait.
-    pub(super) async fn take_with_context(&mut self, page: &[LogEntry]) -> Result<(), StoreError> {
-        let RelayPublisherConfig { choice, reader, seen, context: Some(quota), .. } = &self.start
-        else {
-            return Ok(());
-        };
-        let mut selection = AnswerSelection::new(choice, &**reader);
-        let now = unix_now();
-        let mut entries = selection.early_answers(page, &self.cursor).await?;
-        for entry in page {
-            let is_selected = choice.wants(entry, &self.cursor, now);
-            let may_be_context = !is_selected && choice.may_send(entry, &self.cursor, now);
-            let is_context = may_be_context
-                && selection.relation(&entry.event, entry.seq).await? == Relation::Context;
-            if is_selected || is_context {
-                entries.push(entry.clone());
-            }
-        }
-        entries.retain(|entry| !seen(&entry.event.id));
-        let posts = entries.iter().filter(|entry| context::has_context(entry.event.kind));
-        let profiles = selection
-            .profiles(posts.map(|entry| entry.event.pubkey).collect(), page[0].seq)
-            .await?;
-        let mut left = quota.left().await?;
-        for entry in profiles.iter().chain(&entries) {
-            // The quota is only for context. Deletions are exempt, because they must reach what was sent.
-            let is_free =
-                choice.filter.matches(&entry.event) || kinds::is_request(entry.event.kind);
-            if !is_free && left == 0 {
-                let url = choice.url.clone();
-                let reason = DailyQuota::REACHED.to_owned();
-                self.dropped.push(DroppedEvent { url, id: entry.event.id, at: now, reason });
-                continue;
-            }
-            let is_queued = self.publish_queue.take(entry, Instant::now());
-            if is_queued && !is_free {
-                left = left.saturating_sub(budget::cost(&entry.event));
-                quota.charge(budget::cost(&entry.event));
-            }
-        }
-        Ok(())
     }
 }

@@ -5,10 +5,12 @@ use nostr_gateway_pipeline::{
     EventReader, LogEntry, Receipt, Seq, StoreError,
     context::{OUTDATED, is_outdated},
     origin::is_from_client,
+    sending::PublishSelection,
 };
 use nostr_gateway_protocol::EventId;
+use nostr_gateway_sys::clock::unix_now;
 
-use super::{PublishSelection, RECHECK_AFTER, RelayPublisher, queue::QueuedEvent};
+use super::{RECHECK_AFTER, RelayPublisher, queue::QueuedEvent};
 use crate::relays::{Connection, Outgoing, Priority, SendResult, Withholding};
 
 /// Answers that are recorded between two saves.
@@ -19,12 +21,14 @@ pub(super) type Sending = BoxFuture<'static, (Seq, SendResult)>;
 impl RelayPublisher {
     pub(super) fn deliver(&self, client: Connection, queued_event: QueuedEvent) -> Sending {
         let (reader, receipts) = (self.start.reader.clone(), self.receipts.clone());
-        let is_private = self.start.choice.is_private_now(&queued_event);
-        let choice = self.start.choice.clone();
+        let selection = self.selection.clone();
+        let is_private = queued_event.seq > 0
+            && queued_event.topic.as_ref().is_some_and(|topic| selection.is_private(topic));
         let QueuedEvent { seq, event, topic, origin, since, .. } = queued_event;
         let outgoing = Outgoing {
+            is_of_owner: self.start.owners.contains(&event.pubkey),
             event,
-            stream: self.start.choice.stream.clone(),
+            stream: selection.relay.stream.clone(),
             topics: topic.into_iter().collect(),
             origin,
             priority: Priority::Live,
@@ -38,11 +42,11 @@ impl RelayPublisher {
                     return Ok(Some(Withholding::Barred(OUTDATED)));
                 }
                 let has_waited = seq > 0 && since.elapsed() > RECHECK_AFTER;
-                let is_gone = has_waited && !is_in_log(&*reader, seq, &choice).await?;
+                let is_gone = has_waited && !is_in_log(&*reader, seq, &selection).await?;
                 Ok(is_gone.then_some(Withholding::Removed))
             };
             let result = client.send(&outgoing, look_up).await;
-            if seq > 0 && is_from_client(&outgoing.origin) && !client.rules_out(&outgoing.event) {
+            if seq > 0 && is_from_client(&outgoing.origin) && !client.rules_out(&outgoing) {
                 record_receipt(&mut receipts.lock(), outgoing.event.id, &result);
             }
             (seq, result)
@@ -50,18 +54,16 @@ impl RelayPublisher {
     }
 }
 
-/// Whether the entry is still there, and not hidden.
+/// Whether the entry is still there, and neither hidden nor kept back.
 async fn is_in_log(
     reader: &dyn EventReader,
     seq: Seq,
-    choice: &PublishSelection,
+    selection: &PublishSelection,
 ) -> Result<bool, StoreError> {
     let entry = LogEntry::read(reader, seq).await.inspect_err(|error| {
         tracing::warn!(%error, "cannot read the event log");
     })?;
-    let Some(mut entry) = entry else { return Ok(false) };
-    choice.add_topic(&mut entry);
-    Ok(!entry.reach.hidden.applies(!choice.topics.is_empty()))
+    Ok(entry.is_some_and(|entry| selection.may_leave(&entry, unix_now()).is_ok()))
 }
 
 /// Records the relay's answer if it is final.

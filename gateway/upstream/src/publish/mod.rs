@@ -3,21 +3,21 @@
 
 mod answers;
 mod delivery;
-mod explain;
-mod low_watermark;
+mod loss_check;
 mod queue;
+mod reading;
 mod rewind;
-mod selection;
+mod saved;
+mod standing;
 mod status;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
-    DroppedEvent, EphemeralEvent, EventReader, PublishCursor, Receipt, Seq, StoreError,
-    StreamRelay, UpstreamStore,
+    EphemeralEvent, EventReader, Owners, PrivateTopics, Receipt, Seq, StreamRelay, UpstreamStore,
     metrics::{Metrics, StreamOutcomeLabels},
-    upstream_store::MAX_DROPPED,
+    sending::{PublishCursor, PublishSelection, SendStore, SharedProgress},
 };
 use nostr_gateway_protocol::EventId;
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
@@ -28,17 +28,15 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    config::History,
-    relays::{Connection, PublishRefusal, SendResult},
-};
+use super::relays::{Connection, PublishRefusal, SendResult};
 use crate::quota::DailyQuota;
 pub use answers::AnswerSelection;
 use delivery::Sending;
-pub use explain::{StreamVerdict, explain};
+use loss_check::Reconnect;
 use queue::{PublishQueue, QueueAction, QueuedEvent};
 use rewind::{CLOCK_CHECK_INTERVAL, rewound};
-pub use selection::PublishSelection;
+pub use saved::SavedStreams;
+pub use standing::{OwedEntry, OwedPages, RelayAccount};
 pub use status::{PublishState, PublishStatus};
 
 /// Log entries read at a time.
@@ -56,13 +54,11 @@ const MAX_EPHEMERAL_IN_FLIGHT: usize = 64;
 
 /// What publishing to a relay needs.
 pub struct RelayPublisherConfig {
-    pub choice: Arc<PublishSelection>,
+    pub relay: StreamRelay,
+    pub private: PrivateTopics,
+    pub owners: Owners,
     /// The limit for answers and profiles; `None` if they are not sent.
     pub context: Option<DailyQuota>,
-    pub history: History,
-    /// Head of the event log, and Unix seconds, when the stream started. Events stored later are sent, even
-    /// if it takes a moment to save the relay's first position.
-    pub started_at: (Seq, u64),
     /// Events per second; 0 is unlimited.
     pub per_second: u32,
     /// The current connection.
@@ -71,6 +67,7 @@ pub struct RelayPublisherConfig {
     pub seen: Box<dyn Fn(&EventId) -> bool + Send + Sync>,
     pub reader: Arc<dyn EventReader>,
     pub store: Arc<dyn UpstreamStore>,
+    pub sending: Arc<dyn SendStore>,
     pub ephemerals: broadcast::Receiver<EphemeralEvent>,
     pub metrics: Arc<Metrics>,
 }
@@ -83,8 +80,11 @@ struct RelayPublisher {
     publish_queue: PublishQueue,
     /// As saved on disk.
     cursor: PublishCursor,
-    /// Dropped events that are not saved yet; only the latest ones.
-    dropped: Vec<DroppedEvent>,
+    selection: Arc<PublishSelection>,
+    progress: SharedProgress,
+    /// The dropped events that are to be queued again; `None` until they are loaded.
+    retries: Option<VecDeque<EventId>>,
+    reconnects: watch::Sender<Reconnect>,
     /// Answers to the events of clients that are not saved yet.
     receipts: Arc<Mutex<Vec<Receipt>>>,
     rate_limit: Pacer,
@@ -102,54 +102,55 @@ pub type SharedUpStatus = Arc<Mutex<PublishStatus>>;
 impl RelayPublisherConfig {
     /// Sends until the token is cancelled. Events that are unanswered by then are sent again next time.
     pub async fn run(self, status: SharedUpStatus, token: CancellationToken) {
-        let cursor = tokio::select! {
-            cursor = self.begin() => cursor,
-            () = token.cancelled() => return,
+        let Some(mut selection) = token.run_until_cancelled(self.load_selection()).await else {
+            return;
         };
-        let publish_queue = PublishQueue::new(self.choice.url.clone(), cursor.seq);
+        let cursor = selection.cursor;
+        let progress = SharedProgress::default();
+        let publish_queue = PublishQueue::new(self.relay.url.clone(), cursor.seq, progress.clone());
+        self.sending.live_progress().register(self.relay.clone(), &progress);
+        selection.progress = Some(progress.clone());
+
+        let reader = self.reader.clone();
+        let store = self.sending.clone();
         let mut up = RelayPublisher {
             // The loop waits on this same receiver, so that a commit in between wakes it.
             head: self.reader.head(),
             ephemerals_ended: false,
             publish_queue,
             cursor,
-            dropped: Vec::new(),
+            selection: Arc::new(selection.clone()),
+            progress,
+            retries: None,
+            reconnects: watch::Sender::new(None),
             receipts: Arc::default(),
             rate_limit: Pacer::with_rate(self.per_second),
             reported: PublishStatus::default(),
             start: self,
         };
-        up.send_loop(&status, &token).await;
+
+        let account = RelayAccount { selection: &selection, reader: &*reader, store: &*store };
+        let checking = loss_check::check_each(account, up.reconnects.subscribe());
+        tokio::select! {
+            () = up.send_loop(&status, &token) => {}
+            () = checking => {}
+        }
         up.save().await;
     }
 
-    fn relay(&self) -> StreamRelay {
-        StreamRelay { stream: self.choice.stream.clone(), url: self.choice.url.clone() }
-    }
-
-    /// The saved position. If the relay is new to the stream, it follows from the history and is saved at
-    /// once, so that events stored from now on are sent in any case.
-    async fn begin(&self) -> PublishCursor {
+    /// Reads what was saved when the stream was configured; retries until that works.
+    async fn load_selection(&self) -> PublishSelection {
+        let saved =
+            SavedStreams { reader: &*self.reader, store: &*self.sending, private: &self.private };
         loop {
-            match self.try_begin().await {
-                Ok(cursor) => return cursor,
-                Err(error) => {
-                    let stream = &*self.choice.stream;
-                    tracing::warn!(stream, %error, "cannot read the publish position");
-                    sleep(RETRY_DELAY).await;
-                }
+            // The store logs why it fails.
+            let relays = saved.all_relays().await.unwrap_or_default();
+            if let Some(own) = relays.into_iter().find(|selection| selection.relay == self.relay) {
+                return own;
             }
+            tracing::warn!(stream = &*self.relay.stream, "cannot read the publish position");
+            sleep(RETRY_DELAY).await;
         }
-    }
-
-    async fn try_begin(&self) -> Result<PublishCursor, StoreError> {
-        if let Some(cursor) = self.store.publish_cursor(self.relay()).await? {
-            return Ok(cursor);
-        }
-        let (started_at, at) = self.started_at;
-        let cursor = self.history.first_cursor(started_at, at);
-        self.store.save_publish_cursor(self.relay(), cursor, Vec::new()).await?;
-        Ok(cursor)
     }
 }
 
@@ -162,14 +163,12 @@ impl RelayPublisher {
         connection.mark_changed();
         let mut retry_now: Option<watch::Receiver<()>> = None;
         let mut save_at = Instant::now() + SAVE_INTERVAL;
-        let has_span = matches!(self.start.history, History::Seconds(_));
+        let mut retries = self.start.sending.live_progress().retries.subscribe();
         let mut check_clock_at = Instant::now();
         loop {
-            // Takes minutes with a long log and a narrow filter.
-            let failed = tokio::select! {
-                biased;
-                () = token.cancelled() => return,
-                read = self.read() => read.is_err(),
+            let Some(failed) = token.run_until_cancelled(self.read_while(&mut sending)).await
+            else {
+                return;
             };
             let wake = match self.send(client.as_ref()) {
                 Step::Until(at) => at,
@@ -180,7 +179,7 @@ impl RelayPublisher {
                 }
             };
             self.report_status(client.as_ref(), status);
-            let is_dirty = self.publish_queue.watermark().position() != self.cursor.seq;
+            let is_dirty = self.has_unsaved();
             let read_on = !failed && self.publish_queue.has_room();
             let mut ephemeral = None;
             tokio::select! {
@@ -198,6 +197,7 @@ impl RelayPublisher {
                 }
                 Some((seq, done)) = sending.next() => self.done(seq, done),
                 Some(_) = ephemerals.next() => {}
+                Ok(()) = retries.changed() => self.retries = None,
                 Some(_) = OptionFuture::from(retry_now.as_mut().map(watch::Receiver::changed)) => {}
                 event = self.start.ephemerals.recv(), if !self.ephemerals_ended => match event {
                     Ok(event) => ephemeral = Some(event),
@@ -211,7 +211,7 @@ impl RelayPublisher {
                     save_at = Instant::now() + SAVE_INTERVAL;
                     self.save().await;
                 }
-                () = sleep_until(check_clock_at), if has_span => {
+                () = sleep_until(check_clock_at) => {
                     check_clock_at = Instant::now() + CLOCK_CHECK_INTERVAL;
                     if self.rewind().await {
                         sending.clear();
@@ -222,6 +222,11 @@ impl RelayPublisher {
             if connection.has_changed().unwrap_or(false) {
                 client = connection.borrow_and_update().clone();
                 retry_now = client.as_ref().map(|client| client.relay().retry_now());
+
+                // An answer that is saved after the check would end the loss that it has found.
+                self.save().await;
+                self.reconnects
+                    .send_replace(client.clone().map(|client| (client, self.cursor.seq)));
             }
             let now = Instant::now();
             if let Some((event, client)) = ephemeral.zip(client.as_ref())
@@ -237,48 +242,56 @@ impl RelayPublisher {
 
     /// Starts over if the stream has started while the clock was ahead. Returns whether it did.
     async fn rewind(&mut self) -> bool {
-        let (history, reader) = (self.start.history, self.start.reader.clone());
-        let Some(cursor) = rewound(self.cursor, history, &*reader).await else { return false };
-        let relay = self.start.relay();
+        let RelayPublisherConfig { relay, reader, sending, .. } = &self.start;
+        let Some(cursor) = rewound(self.cursor, self.selection.settings.history_s, &**reader).await
+        else {
+            return false;
+        };
         // The next check tries again.
-        if self.start.store.save_publish_cursor(relay, cursor, Vec::new()).await.is_err() {
+        if sending.save_answers(relay.clone(), Some(cursor), Default::default()).await.is_err() {
             return false;
         }
-        let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
-        tracing::info!(stream, url, "the clock was set back; publishing the history again");
-        let queue = PublishQueue::new(self.start.choice.url.clone(), cursor.seq);
-        let mut old = std::mem::replace(&mut self.publish_queue, queue);
-        self.dropped.extend(old.dropped());
-        self.publish_queue.sent = old.sent;
+        tracing::info!(
+            stream = &*relay.stream,
+            url = &*relay.url,
+            "the clock was set back; publishing the history again"
+        );
+
+        let queue = PublishQueue::new(relay.url.clone(), cursor.seq, self.progress.clone());
+        self.publish_queue.sent = std::mem::replace(&mut self.publish_queue, queue).sent;
+        self.retries = None;
         self.cursor = cursor;
+        Arc::make_mut(&mut self.selection).cursor = cursor;
         true
     }
 
-    /// Reads on in the log while there is room. Safe to cancel.
-    async fn read(&mut self) -> Result<(), StoreError> {
+    /// Fills the queue, and returns whether that has failed. With a long log and a narrow filter it takes minutes, so
+    /// the events in flight go on meanwhile: other senders wait for their places in the relay's window.
+    async fn read_while(&mut self, sending: &mut FuturesUnordered<Sending>) -> bool {
         loop {
-            let head = *self.head.borrow_and_update();
-            let after = self.publish_queue.watermark().read();
-            if after >= head || !self.publish_queue.has_room() {
-                return Ok(());
-            }
-            let mut entries =
-                self.start.reader.log_after(after, PAGE).await.inspect_err(|error| {
-                    tracing::warn!(%error, "cannot read the event log");
-                })?;
-            entries.iter_mut().for_each(|entry| self.start.choice.add_topic(entry));
-            let (now, unix) = (Instant::now(), unix_now());
-            if self.start.context.is_some() && !entries.is_empty() {
-                self.take_with_context(&entries).await?;
-            } else {
-                for entry in &entries {
-                    if self.start.choice.wants(entry, &self.cursor, unix) {
-                        self.publish_queue.take(entry, now);
+            let mut finished = Vec::new();
+            let read = {
+                let mut reading = std::pin::pin!(self.read());
+                loop {
+                    tokio::select! {
+                        biased;
+                        read = &mut reading => break read,
+                        Some(one) = sending.next() => finished.push(one),
                     }
                 }
+            };
+
+            let was_full = !self.publish_queue.has_room();
+            for (seq, result) in finished {
+                self.done(seq, result);
             }
-            // An empty answer means that all events up to the head were removed.
-            self.publish_queue.read_to(entries.last().map_or(head, |entry| entry.seq));
+            if let Err(error) = read {
+                tracing::warn!(%error, "cannot read the event log");
+                return true;
+            }
+            if !was_full || !self.publish_queue.has_room() {
+                return false;
+            }
         }
     }
 
@@ -294,7 +307,9 @@ impl RelayPublisher {
                 return Step::Until(self.publish_queue.has_events().then_some(due));
             }
             match self.publish_queue.next(now, |id| client.send_due(id)) {
-                QueueAction::Send(queued_event) if (self.start.seen)(&queued_event.event.id) => {
+                QueueAction::Send(queued_event)
+                    if !queued_event.is_retry && (self.start.seen)(&queued_event.event.id) =>
+                {
                     self.publish_queue.skip(queued_event.seq);
                 }
                 QueueAction::Send(queued_event) => {
@@ -311,7 +326,7 @@ impl RelayPublisher {
     fn select_ephemeral(&self, ephemeral: &EphemeralEvent) -> Option<QueuedEvent> {
         let is_paused = self.publish_queue.plugin_pause().is_some();
         let wanted = !is_paused
-            && self.start.choice.wants_ephemeral(ephemeral, unix_now())
+            && self.selection.wants_ephemeral(ephemeral, unix_now())
             && !(self.start.seen)(&ephemeral.event.id);
         wanted.then(|| QueuedEvent::ephemeral(ephemeral))
     }
@@ -339,32 +354,36 @@ impl RelayPublisher {
         }
     }
 
-    /// Saves the position, the receipts and the dropped events.
+    fn has_unsaved(&self) -> bool {
+        let progress = self.progress.lock();
+        progress.watermark.position() != self.cursor.seq || !progress.unsaved.is_empty()
+    }
+
+    /// Saves the position, the receipts and the answers.
     async fn save(&mut self) {
         let receipts = std::mem::take(&mut *self.receipts.lock());
         if !receipts.is_empty()
             && let Err(error) =
-                self.start.store.save_receipts(self.start.choice.url.clone(), receipts).await
+                self.start.store.save_receipts(self.start.relay.url.clone(), receipts).await
         {
             tracing::warn!(%error, "cannot save the answers of a relay");
         }
-        let cursor =
-            PublishCursor { seq: self.publish_queue.watermark().position(), ..self.cursor };
-        self.dropped.extend(self.publish_queue.dropped());
-        let too_many = self.dropped.len().saturating_sub(MAX_DROPPED);
-        self.dropped.drain(..too_many);
-        if cursor == self.cursor && self.dropped.is_empty() {
+        if !self.has_unsaved() {
             return;
         }
-        let cursor = PublishCursor { saved_at: cursor.saved_at.max(unix_now()), ..cursor };
-        let dropped = self.dropped.clone();
-        match self.start.store.save_publish_cursor(self.start.relay(), cursor, dropped).await {
+
+        let seq = self.publish_queue.position();
+        let cursor =
+            PublishCursor { seq, saved_at: self.cursor.saved_at.max(unix_now()), ..self.cursor };
+        let answers = self.progress.lock().unsaved.clone();
+        match self.start.sending.save_answers(self.start.relay.clone(), Some(cursor), answers).await
+        {
             Ok(()) => {
                 self.cursor = cursor;
-                self.dropped.clear();
+                self.progress.lock().unsaved = Default::default();
             }
             Err(error) => {
-                let url = &*self.start.choice.url;
+                let url = &*self.start.relay.url;
                 tracing::warn!(url, %error, "cannot save the publish position");
             }
         }
@@ -376,7 +395,7 @@ impl RelayPublisher {
         let unread = self.head.borrow().saturating_sub(watermark.read());
         let (state, reason) = self.state(client, unread);
         if let Some(reason) = reason.as_ref().filter(|_| self.reported.reason.is_none()) {
-            let (stream, url) = (&*self.start.choice.stream, &*self.start.choice.url);
+            let (stream, url) = (&*self.start.relay.stream, &*self.start.relay.url);
             if self.publish_queue.plugin_pause().is_some() {
                 tracing::warn!(stream, url, %reason, "a failing plugin blocks outgoing events; pausing");
             } else {
@@ -390,7 +409,7 @@ impl RelayPublisher {
             known: sent.known,
             refused: sent.refused.iter().map(|(why, count)| ((*why).into(), *count)).collect(),
             refused_in_row: sent.refused_in_row.clone(),
-            waiting: watermark.len() as u64 + unread,
+            waiting: watermark.open_count() as u64 + unread,
             lag_s: 0,
             oldest: watermark.oldest(),
             cursor: watermark.position(),
@@ -398,7 +417,7 @@ impl RelayPublisher {
         let before = std::mem::replace(&mut self.reported, now.clone());
         let count = |outcome, new: u64, old: u64| {
             if new > old {
-                let stream = self.start.choice.stream.to_string();
+                let stream = self.start.relay.stream.to_string();
                 let labels = StreamOutcomeLabels { stream, outcome };
                 self.start.metrics.upstream_sent.get_or_create(&labels).inc_by(new - old);
             }

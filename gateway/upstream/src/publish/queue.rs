@@ -9,21 +9,25 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    DroppedEvent, EphemeralEvent, LogEntry, Previous, Seq, origin::is_from_swarm,
+    EphemeralEvent, LogEntry, Previous, Seq,
+    origin::is_from_swarm,
+    sending::{DropCause, DroppedEvent, LowWatermark, MAX_DROPPED, SharedProgress},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use nostr_gateway_sys::backoff::doubled;
+use parking_lot::{MappedMutexGuard, MutexGuard};
 use tokio::time::Instant;
 
-use super::low_watermark::LowWatermark;
 use crate::relays::{Delay, PublishRefusal, SendResult, Withholding};
 
 /// Events that are read ahead of the relay's answers.
 const MAX_WAITING: usize = 2_048;
 /// Their JSON text, in bytes. The parsed events take about as much again.
 const MAX_BYTES: usize = 8 << 20;
-/// Events in flight.
+/// Events in flight. The relay's own window is narrower at first.
 const MAX_IN_FLIGHT: usize = 64;
+/// More than a relay accepts between two saves.
+const MAX_UNSAVED_ACCEPTED: usize = 200_000;
 /// Delay for events from topics: another gateway of the topic may send them to the relay, which then sends
 /// them to us. It is random, so that one gateway is first.
 const TOPIC_EVENT_DELAY: Range<Duration> = Duration::from_millis(500)..Duration::from_millis(2_300);
@@ -56,6 +60,8 @@ pub struct QueuedEvent {
     pub origin: Arc<str>,
     /// When it was read.
     pub since: Instant,
+    /// The operator has asked to send it again.
+    pub is_retry: bool,
     /// When the relay first refused it without a clear reason.
     refused_at: Option<Instant>,
     held_back: Option<HeldBack>,
@@ -73,7 +79,16 @@ struct HeldBack {
 impl QueuedEvent {
     pub fn of(entry: &LogEntry, since: Instant) -> Self {
         let LogEntry { seq, event, topic, origin, .. } = entry.clone();
-        Self { seq, event, topic, origin, since, refused_at: None, held_back: None }
+        Self {
+            seq,
+            event,
+            topic,
+            origin,
+            since,
+            is_retry: false,
+            refused_at: None,
+            held_back: None,
+        }
     }
 
     /// For an event that has no position in the log.
@@ -82,7 +97,16 @@ impl QueuedEvent {
         let (topic, origin) =
             (ephemeral.topics.first().cloned(), ephemeral.origin.log_name().into());
         let since = Instant::now();
-        Self { seq: 0, event, topic, origin, since, refused_at: None, held_back: None }
+        Self {
+            seq: 0,
+            event,
+            topic,
+            origin,
+            since,
+            is_retry: false,
+            refused_at: None,
+            held_back: None,
+        }
     }
 }
 
@@ -114,7 +138,7 @@ pub struct PublishCounts {
 
 pub struct PublishQueue {
     url: Arc<str>,
-    watermark: LowWatermark,
+    progress: SharedProgress,
     /// By the time at which they are due.
     waiting: BTreeMap<(Instant, Seq), QueuedEvent>,
     bytes: usize,
@@ -123,8 +147,6 @@ pub struct PublishQueue {
     refused: VecDeque<QueuedEvent>,
     /// Its words for the last of them.
     refusal_text: Arc<str>,
-    /// Finally refused events that were not reported yet.
-    dropped: Vec<DroppedEvent>,
     /// How many events may be in flight.
     window: usize,
     pause: Option<PluginPause>,
@@ -165,16 +187,16 @@ impl Recent {
 
 impl PublishQueue {
     /// Starts after a position of the log.
-    pub fn new(url: Arc<str>, after: Seq) -> Self {
+    pub fn new(url: Arc<str>, after: Seq, progress: SharedProgress) -> Self {
+        progress.lock().watermark = LowWatermark::at(after);
         Self {
             url,
-            watermark: LowWatermark::at(after),
+            progress,
             waiting: BTreeMap::new(),
             bytes: 0,
             in_flight: BTreeMap::new(),
             refused: VecDeque::new(),
             refusal_text: "".into(),
-            dropped: Vec::new(),
             window: MAX_IN_FLIGHT,
             pause: None,
             passed: 0,
@@ -187,8 +209,13 @@ impl PublishQueue {
         }
     }
 
-    pub const fn watermark(&self) -> &LowWatermark {
-        &self.watermark
+    pub fn watermark(&self) -> MappedMutexGuard<'_, LowWatermark> {
+        MutexGuard::map(self.progress.lock(), |progress| &mut progress.watermark)
+    }
+
+    /// The log position up to which everything is done.
+    pub fn position(&self) -> Seq {
+        self.watermark().position()
     }
 
     pub const fn plugin_pause(&self) -> Option<&PluginPause> {
@@ -204,7 +231,8 @@ impl PublishQueue {
 
     /// Whether more of the log may be read.
     pub fn has_room(&self) -> bool {
-        self.watermark.len() < MAX_WAITING && self.bytes < MAX_BYTES
+        self.watermark().open_count().max(self.waiting.len()) < MAX_WAITING
+            && self.bytes < MAX_BYTES
     }
 
     pub const fn has_events(&self) -> bool {
@@ -215,10 +243,8 @@ impl PublishQueue {
     /// watermark back.
     pub fn take(&mut self, entry: &LogEntry, now: Instant) -> bool {
         // The event is in several topics and was queued before.
-        let is_earlier = entry.seq <= self.watermark.read();
-        let is_queued = is_earlier
-            && (self.in_flight.contains_key(&entry.seq)
-                || self.waiting.values().chain(&self.refused).any(|other| other.seq == entry.seq));
+        let is_earlier = entry.seq <= self.watermark().read();
+        let is_queued = is_earlier && self.contains(entry.seq);
         // It may have been queued, and then withheld because it was hidden.
         let is_shown_again = matches!(entry.reach.previous, Previous::Hidden { .. });
         if is_queued || !(self.recent.add(entry.event.id) || is_shown_again) {
@@ -233,16 +259,33 @@ impl PublishQueue {
             self.last_due = Some(due);
         }
         if !is_earlier {
-            self.watermark.open(entry.seq, now);
+            self.watermark().open(entry.seq, now);
         }
         self.bytes += entry.event.json().len();
         self.waiting.insert((due, entry.seq), QueuedEvent::of(entry, now));
         true
     }
 
+    fn contains(&self, seq: Seq) -> bool {
+        self.in_flight.contains_key(&seq)
+            || self.waiting.values().chain(&self.refused).any(|other| other.seq == seq)
+    }
+
+    /// Queues a dropped event again. The watermark does not wait for it.
+    pub fn take_again(&mut self, entry: &LogEntry, now: Instant) {
+        if !self.contains(entry.seq) {
+            self.recent.add(entry.event.id);
+            self.bytes += entry.event.json().len();
+            self.waiting.insert(
+                (now, entry.seq),
+                QueuedEvent { is_retry: true, ..QueuedEvent::of(entry, now) },
+            );
+        }
+    }
+
     /// Everything up to here was read, and queued if it is to be sent.
     pub fn read_to(&mut self, seq: Seq) {
-        self.watermark.read_to(seq);
+        self.watermark().read_to(seq);
     }
 
     /// What to do now. `send_due` tells when the relay may get a refused event, or a new one, if not now.
@@ -284,9 +327,10 @@ impl PublishQueue {
         QueueAction::Send(queued_event)
     }
 
-    /// The event need not be sent, because the relay has it, or may no longer be sent.
+    /// The event need not be sent, because the relay has it.
     pub fn skip(&mut self, seq: Seq) {
         if let Some(queued_event) = self.in_flight.remove(&seq) {
+            self.record_accepted(queued_event.event.id);
             self.close(&queued_event);
         }
     }
@@ -298,6 +342,7 @@ impl PublishQueue {
         match result {
             SendResult::Accepted { is_new } => {
                 self.plugins_have_decided();
+                self.record_accepted(queued_event.event.id);
                 self.close(&queued_event);
                 self.sent.refused_in_row = None;
                 if is_new {
@@ -306,11 +351,22 @@ impl PublishQueue {
                     self.sent.known += 1;
                 }
             }
-            SendResult::Withheld(Withholding::Plugin(Some(reason))) => {
+            SendResult::Withheld(Withholding::Plugin(reason)) => {
                 self.plugins_have_decided();
-                self.give_up(&queued_event, PublishRefusal::Plugin, reason.to_string(), unix);
+                if reason.is_some() {
+                    *self.sent.refused.entry(PublishRefusal::Plugin.name()).or_default() += 1;
+                }
+                let reason =
+                    reason.map_or("a plugin withheld it".to_owned(), |reason| reason.to_string());
+                self.record_dropped(queued_event.event.id, DropCause::Withheld, reason, unix);
+                self.close(&queued_event);
             }
-            SendResult::Withheld(_) => self.close(&queued_event),
+            SendResult::Withheld(_) => {
+                if queued_event.is_retry {
+                    self.end_retry(queued_event.event.id, unix);
+                }
+                self.close(&queued_event);
+            }
             SendResult::Refused { refusal, text } => {
                 let earlier = self.sent.refused_in_row.as_ref().map_or(0, |(count, _)| *count);
                 self.sent.refused_in_row = Some((earlier + 1, text.as_str().into()));
@@ -348,9 +404,29 @@ impl PublishQueue {
         }
     }
 
-    /// Events that were dropped since the last call.
-    pub fn dropped(&mut self) -> Vec<DroppedEvent> {
-        std::mem::take(&mut self.dropped)
+    /// The unsaved answers are bounded, because the store may be failing.
+    pub fn record_dropped(&self, id: EventId, cause: DropCause, reason: String, at: u64) {
+        let dropped = &mut self.progress.lock().unsaved.dropped;
+        if dropped.len() < MAX_DROPPED {
+            dropped.push(DroppedEvent { url: self.url.clone(), id, at, reason, cause });
+        }
+    }
+
+    fn record_accepted(&self, id: EventId) {
+        let accepted = &mut self.progress.lock().unsaved.accepted;
+        if accepted.len() < MAX_UNSAVED_ACCEPTED {
+            accepted.push(id);
+        }
+    }
+
+    /// Ends the retry of an event that may no longer be sent.
+    pub fn end_retry(&self, id: EventId, at: u64) {
+        self.record_dropped(
+            id,
+            DropCause::Withheld,
+            "it was removed or hidden before its retry".to_owned(),
+            at,
+        );
     }
 
     /// A plugin failed on the event or is missing: it is asked again. That says nothing about the relay. The
@@ -388,7 +464,7 @@ impl PublishQueue {
     }
 
     fn close(&mut self, queued_event: &QueuedEvent) {
-        self.watermark.close(queued_event.seq);
+        self.watermark().close(queued_event.seq);
         self.bytes = self.bytes.saturating_sub(queued_event.event.json().len());
     }
 
@@ -399,10 +475,9 @@ impl PublishQueue {
         reason: String,
         at: u64,
     ) {
+        self.record_dropped(queued_event.event.id, DropCause::Failed, reason, at);
         self.close(queued_event);
         *self.sent.refused.entry(refusal.name()).or_default() += 1;
-        let (url, id) = (self.url.clone(), queued_event.event.id);
-        self.dropped.push(DroppedEvent { url, id, at, reason });
     }
 }
 

@@ -49,6 +49,10 @@ impl Access {
 
     /// The key with which it authenticates, in hexadecimal; empty if it is anonymous.
     pub(super) fn identity(&self) -> String {
+        // A relay treats all unknown keys alike.
+        if self.options.has_throwaway_key {
+            return "throwaway".to_owned();
+        }
         self.options.auth.as_ref().map(|keys| keys.public_key().to_hex()).unwrap_or_default()
     }
 

@@ -3,18 +3,18 @@
 
 mod choice;
 mod endings;
+mod spelling;
 
 use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_sys::tasks::Tasks;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use url::Url;
 
 use super::{
     Access, Connection, Purpose, RelayClientError, RemoteLimits, RemoteRelay,
     backoff::{AttemptOutcome, ReconnectBackoff},
-    client::{Dialed, Document, NoticeKind, NoticeReader, RelayClient, read_document},
+    client::{Document, NoticeKind, NoticeReader, RelayClient, read_document},
     limits::Limit,
     link::{Client, Link},
 };
@@ -207,8 +207,6 @@ impl RemoteRelay {
         purpose: Purpose,
         tasks: &Tasks,
     ) -> Result<Link, RelayClientError> {
-        let url =
-            Url::parse(&self.url).map_err(|error| RelayClientError::Url(error.to_string()))?;
         let mut options = access.options.clone();
         let (known, has_long_messages) = {
             let state = self.connections.state.lock();
@@ -217,7 +215,11 @@ impl RemoteRelay {
         if has_long_messages || purpose == Purpose::Command {
             options.allow_long_messages();
         }
-        let dialed = Dialed::to(&url, &options).await?;
+        if options.has_throwaway_key {
+            options.auth = Some(Arc::new(nostr_sdk::Keys::generate()));
+        }
+
+        let (url, dialed) = self.dial(&options).await?;
         let announced = match known {
             Some((limits, expires_at))
                 if Instant::now() < expires_at && purpose != Purpose::Command =>
@@ -234,7 +236,7 @@ impl RemoteRelay {
             sleep(NOSTREAM_DELAY).await;
         }
         let notices = self.notice_reader();
-        let client = if purpose.is_visit() {
+        let client = if purpose.is_visit() && !options.has_throwaway_key {
             Client::Pooled(Box::new(self.services.pool.adopt(dialed, notices).await?))
         } else {
             Client::Own(RelayClient::start(dialed, &options, announced.clone(), notices, tasks))

@@ -9,7 +9,8 @@
 //! | [`Connection::diagnose`] | a refusal may show a limit, which all later requests keep | `diagnosis.rs` |
 //! | [`Connection::send`] | the last checks of an event, and what its OK means | `send.rs` |
 //!
-//! All messages wait for their turn in `pacing.rs`. Callers keep what differs between them: which events they
+//! All messages wait for their turn in `pacing.rs`, and events first for a place in `send_window.rs`.
+//! Callers keep what differs between them: which events they
 //! want, their saved progress, and when they give up.
 
 mod access;
@@ -30,6 +31,7 @@ mod refused_sends;
 mod remote;
 mod request;
 mod send;
+mod send_window;
 mod silent_limits;
 mod subscription;
 
@@ -118,14 +120,16 @@ impl Relays {
     }
 
     /// The relay with this URL, in any spelling. If it is invalid, connecting fails.
-    pub fn get(&self, url: &str) -> Arc<RemoteRelay> {
-        let url: Arc<str> = normal_url(url).as_deref().unwrap_or(url).into();
+    pub fn get(&self, written: &str) -> Arc<RemoteRelay> {
+        let url: Arc<str> = normal_url(written).as_deref().unwrap_or(written).into();
         let mut by_url = self.by_url.lock();
         if by_url.len() > PRUNE_ABOVE && !by_url.contains_key(&url) {
             by_url.retain(|_, relay| Arc::strong_count(relay) > 1 || relay.was_used_lately());
         }
         let create = || Arc::new(RemoteRelay::new(url.clone(), self.services.clone()));
-        by_url.entry(url.clone()).or_insert_with(create).clone()
+        let relay = by_url.entry(url.clone()).or_insert_with(create);
+        relay.note_spelling(written);
+        relay.clone()
     }
 
     /// Whether there is an open connection to any relay.

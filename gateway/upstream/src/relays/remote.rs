@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -24,6 +27,7 @@ use super::{
     pacing::{Lane, Pacing},
     refusal::{is_rate_limit, wording},
     refused_sends::RefusedSends,
+    send_window::SendWindow,
     silent_limits::TrustedLengths,
 };
 
@@ -42,6 +46,11 @@ pub struct RemoteRelay {
     pub(super) services: Arc<Services>,
     pub(super) connections: Connections,
     pub(super) pacing: Pacing,
+    pub(super) send_window: SendWindow,
+    /// Its path is dialed with a slash at the end.
+    pub(super) has_final_slash: AtomicBool,
+    /// It has refused an event for lack of authentication.
+    pub(super) demands_auth: AtomicBool,
     pub(super) lost_events: Mutex<LostEvents>,
     /// By [`Access::identity`].
     identities: Mutex<HashMap<String, Arc<Mutex<Treatment>>>>,
@@ -71,6 +80,9 @@ impl RemoteRelay {
             services,
             connections: Connections::new(),
             pacing: Pacing::new(),
+            send_window: SendWindow::default(),
+            has_final_slash: AtomicBool::new(false),
+            demands_auth: AtomicBool::new(false),
             lost_events: Mutex::default(),
             identities: Mutex::default(),
             harmless_notices: Mutex::default(),
@@ -92,6 +104,11 @@ impl RemoteRelay {
     /// Whether the last attempt to connect got no answer at all.
     pub fn is_unreachable(&self) -> bool {
         self.connections.is_unreachable()
+    }
+
+    /// Whether it has refused an event for lack of authentication.
+    pub fn demands_auth(&self) -> bool {
+        self.demands_auth.load(Ordering::Relaxed)
     }
 
     /// Changes when a limit is learned, or another stream shares a connection.
@@ -215,6 +232,7 @@ impl RemoteRelay {
             NoticeKind::Harmless
         } else if is_rate_limit(text) {
             self.pacing.record_objection(Lane::All, Instant::now());
+            self.send_window.record_rate_limit();
             NoticeKind::RateLimit
         } else {
             NoticeKind::Unclear

@@ -1,6 +1,9 @@
 //! Sends one event to a relay, after the last checks, and reads the answer.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use nostr_gateway_pipeline::{StoreError, WayOut, Withheld};
 use nostr_gateway_protocol::{Event, EventId, Prefix, Reason, TopicName, kinds::Class, pow};
@@ -31,6 +34,8 @@ pub struct Outgoing {
     /// As in the event log.
     pub origin: Arc<str>,
     pub priority: Priority,
+    /// It is offered even if a limit that the relay announces seems to forbid it.
+    pub is_of_owner: bool,
 }
 
 /// What became of an event.
@@ -83,8 +88,8 @@ impl Connection {
         outgoing: &Outgoing,
         look_up: impl Future<Output = Result<Option<Withholding>, StoreError>>,
     ) -> SendResult {
-        let Outgoing { event, stream, topics, origin, priority } = outgoing;
-        if let Some((refusal, text)) = ruled_out(self.announced(), event) {
+        let Outgoing { event, stream, topics, origin, priority, .. } = outgoing;
+        if let Some((refusal, text)) = self.why_ruled_out(outgoing) {
             return SendResult::Refused { refusal, text };
         }
         if let Some(later) = self.admit(&event.id) {
@@ -131,6 +136,11 @@ impl Connection {
         priority: Priority,
         last_check: impl Future<Output = Result<Option<Withholding>, StoreError>>,
     ) -> SendResult {
+        let _place = self.relay().send_window.acquire(priority).await;
+        if self.is_rate_limited() {
+            return self.rate_limited(&SLOW_DOWN);
+        }
+
         let ticket = Ticket { lane: Lane::Events, priority, guest_filters: 0 };
         if let Err(why) = self.wait_for_turn(ticket).await {
             return later(Delay::ConnectionLost, &why, Duration::ZERO);
@@ -149,8 +159,22 @@ impl Connection {
     }
 
     /// Whether the relay's NIP-11 document shows that it would refuse the event, which is then not sent.
-    pub fn rules_out(&self, event: &Event) -> bool {
-        ruled_out(self.announced(), event).is_some()
+    pub fn rules_out(&self, outgoing: &Outgoing) -> bool {
+        self.why_ruled_out(outgoing).is_some()
+    }
+
+    fn why_ruled_out(
+        &self,
+        Outgoing { event, is_of_owner, .. }: &Outgoing,
+    ) -> Option<(PublishRefusal, String)> {
+        if !is_of_owner {
+            return ruled_out(self.announced(), event);
+        }
+        // Relays often take more than they announce. But one without NIP-40 would keep an event beyond its expiry.
+        ruled_out(
+            &RemoteLimits { min_pow: 0, max_message_length: None, ..self.announced().clone() },
+            event,
+        )
     }
 
     /// When the relay may get this event, or any new one, if that is not now.
@@ -234,6 +258,10 @@ impl Connection {
         if meaning != OkMeaning::RateLimited {
             self.record_answer(Lane::Events, sent_at);
         }
+        if meaning == OkMeaning::Unclear(PublishRefusal::AuthRequired) {
+            self.relay().demands_auth.store(true, Ordering::Relaxed);
+        }
+
         let text = |refusal: PublishRefusal| match ack.message.as_str() {
             "" => refusal.name().to_owned(),
             message => message.to_owned(),
@@ -249,6 +277,9 @@ impl Connection {
                         sends.record_duplicate(attempt, Instant::now())
                     }
                 };
+                if is_new {
+                    self.relay().send_window.record_accepted();
+                }
                 if was_refusing {
                     self.relay().report_reached();
                 }
@@ -256,6 +287,7 @@ impl Connection {
             }
             OkMeaning::RateLimited => {
                 self.relay().pacing.record_objection(Lane::Events, sent_at);
+                self.relay().send_window.record_rate_limit();
                 self.rate_limited(&ack.message)
             }
             OkMeaning::Unclear(refusal) => self.unclear(event, attempt, refusal, text(refusal)),

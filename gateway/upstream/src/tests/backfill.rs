@@ -48,7 +48,7 @@ async fn limits_of_the_relay_document_are_respected() {
     gateway.wait_for_relay("many", |relay| relay["up"]["refused"] == refused).await;
     // The reasons are saved every few seconds.
     eventually(async || {
-        let dropped = format!("{:?}", gateway.streams.dropped("many").await.unwrap());
+        let dropped = format!("{:?}", gateway.setup.sending.dropped("many".into()).await.unwrap());
         let has_both = dropped.contains("is less than 8") && dropped.contains("limit of 4096");
         if has_both { Ok(()) } else { Err(dropped) }
     })

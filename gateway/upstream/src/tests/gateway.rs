@@ -94,6 +94,7 @@ impl Gateway {
             options,
             reader: Arc::new(Instantaneous(store.clone())),
             store: tables,
+            sending: Arc::new(Instantaneous(store.clone())),
             follows: Arc::new(Instantaneous(Arc::new(store.follow_groups()))),
             own_urls: Default::default(),
             secrets: Arc::new(MemorySecrets::default()),

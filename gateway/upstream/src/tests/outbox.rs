@@ -116,6 +116,7 @@ impl Outbox {
 /// Sends an owner's event once.
 pub async fn send(connection: &Connection, event: &Event) -> SendResult {
     let outgoing = Outgoing {
+        is_of_owner: true,
         event: Arc::new(nostr_gateway_protocol::Event::parse(&events::json(event)).unwrap()),
         stream: "@outbox".into(),
         topics: Vec::new(),

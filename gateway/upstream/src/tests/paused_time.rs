@@ -16,11 +16,14 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    Count, DroppedEvent, EventReader, FollowStore, IdSet, LogEntry, Placement, PublishCursor,
-    Receipt, SavedGroup, Scan, ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds,
-    UpstreamStore, Viewer,
+    Count, EventReader, FollowStore, IdSet, LogEntry, Placement, Receipt, SavedGroup, Scan,
+    ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds, UpstreamStore, Viewer,
     context::ByReference,
     follow_store::RelayPostTimes,
+    sending::{
+        Answers, DropCause, DropState, DropSummary, DroppedEvent, LiveProgress, PublishCursor,
+        SendStore, SendingStream,
+    },
     upstream_store::{LiftedBan, QueryPartId, SavedLimit},
 };
 use nostr_gateway_protocol::{
@@ -155,20 +158,36 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
         covered_spans(key: StreamRelay, part: QueryPartId) -> Vec<Span>;
         save_covered_spans(key: StreamRelay, part: QueryPartId, spans: Vec<Span>) -> ();
         set_destination(stream: Arc<str>, fingerprint: u64) -> ();
-        publish_cursor(key: StreamRelay) -> Option<PublishCursor>;
-        save_publish_cursor(key: StreamRelay, at: PublishCursor, dropped: Vec<DroppedEvent>) -> ();
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
         lifted_bans(after: u64) -> Vec<(u64, LiftedBan)>;
         waiting_events(key: StreamRelay) -> Vec<nostr_gateway_protocol::Event>;
         waiting_ids(key: StreamRelay) -> Vec<EventId>;
         due_retries(key: StreamRelay, before: u64, max: usize) -> Vec<EventId>;
         end_retries(key: StreamRelay, ids: Vec<EventId>, before: u64) -> ();
-        dropped(stream: Arc<str>) -> Vec<DroppedEvent>;
         add_to_quota(name: String, day: u64, bytes: u64) -> u64;
         relay_limits(url: Arc<str>) -> Vec<SavedLimit>;
         save_relay_limits(url: Arc<str>, limits: Vec<SavedLimit>) -> ();
         paused() -> Vec<(String, u64)>;
         pause(stream: Arc<str>, since: Option<u64>) -> ();
+    }
+}
+
+impl<T: SendStore> SendStore for Instantaneous<T> {
+    forward! {
+        sending_streams() -> Vec<SendingStream>;
+        save_streams(streams: Vec<SendingStream>) -> ();
+        save_answers(of: StreamRelay, cursor: Option<PublishCursor>, answers: Answers) -> ();
+        entries_of(id: EventId) -> Vec<LogEntry>;
+        kept_back_among(ids: Vec<EventId>) -> std::collections::HashSet<EventId>;
+        dropped(stream: Arc<str>) -> Vec<DroppedEvent>;
+        dropped_event(of: StreamRelay, id: EventId) -> Option<(DroppedEvent, DropState)>;
+        dropped_ids(of: StreamRelay, state: DropState) -> Vec<EventId>;
+        drop_summaries() -> Vec<DropSummary>;
+        resolve_dropped(stream: Arc<str>, cause: DropCause, state: DropState) -> ();
+    }
+
+    fn live_progress(&self) -> &LiveProgress {
+        self.0.live_progress()
     }
 }
 

@@ -305,7 +305,7 @@ async fn each_kind_of_rejection_is_handled() {
     // The relay's reason is shown in the status, or with the dropped events.
     for (name, reason, _) in rejections {
         eventually(async || {
-            let dropped = gateway.streams.dropped(name).await.unwrap();
+            let dropped = gateway.setup.sending.dropped(name.into()).await.unwrap();
             let shown = format!("{} {dropped:?}", gateway.status(name));
             if shown.contains(reason) { Ok(()) } else { Err(shown) }
         })

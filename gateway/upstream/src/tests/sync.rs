@@ -50,6 +50,7 @@ pub async fn sync_as(
     let mut services = SyncServices {
         ingest: setup.ingest.clone(),
         reader: setup.reader.clone(),
+        sending: setup.sending.clone(),
         private: setup.private.clone(),
         options: setup.options.clone(),
         relays: setup.relays.clone(),

@@ -89,7 +89,17 @@ impl TopicMailbox {
                 Task::Load(draft) => self.load(*draft).await?,
             }
         }
+        self.confirm_collected().await;
         Ok(())
+    }
+
+    /// Records that a member has all events of the topic, as a reconciliation does. Members may meet only by mail.
+    async fn confirm_collected(&self) {
+        let mut loaded = self.log.lock().await;
+        let is_collected = |_: &mut _| self.with(|machine, _| machine.is_collected_by_any());
+        if let Some(seq) = loaded.unconfirmed.take_if(is_collected) {
+            self.services.sync.start.ingest.record_confirmed(self.topic.name(), seq);
+        }
     }
 
     async fn load(&self, draft: Draft) -> Result<(), StoreError> {

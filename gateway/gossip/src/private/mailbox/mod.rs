@@ -19,7 +19,7 @@ use std::{
 };
 
 use ed25519_dalek::SigningKey;
-use nostr_gateway_pipeline::{EventReader, PeerId, StoreError, mail_relays::MailRelays};
+use nostr_gateway_pipeline::{EventReader, PeerId, Seq, StoreError, mail_relays::MailRelays};
 use nostr_gateway_protocol::private::{
     MemberId,
     epochs::StepContext,
@@ -83,6 +83,8 @@ pub struct TopicMailbox {
 struct LoadedLog {
     /// See [`EventReader::version`].
     version: u64,
+    /// The head of the event log before the read, until a member has collected all of it.
+    unconfirmed: Option<Seq>,
     /// When it may be read again without a need.
     next_at: Instant,
 }
@@ -103,7 +105,9 @@ impl TopicMailbox {
             services: services.clone(),
             machine: Mutex::new(Mailbox::new(endpoint_key, saved, situation, unix_now())),
             neighbors: Mutex::default(),
-            log: Arc::new(LoadedLog { version: 0, next_at: Instant::now() }.into()),
+            log: Arc::new(
+                LoadedLog { version: 0, unconfirmed: None, next_at: Instant::now() }.into(),
+            ),
             wake: Notify::new(),
             rounds: watch::Sender::new(()),
             tasks: tasks.clone(),
@@ -169,6 +173,7 @@ impl TopicMailbox {
             return Ok(());
         }
         let started_at = Instant::now();
+        let head = *self.reader().head().borrow();
         self.withdraw_removed().await?;
         let events = self.reader().topic_log(self.topic.name().clone(), MAX_LOGGED_EVENTS).await?;
         let own = self.clone();
@@ -177,6 +182,7 @@ impl TopicMailbox {
             let log = TopicLog::new(events);
             own.change(|machine, _| machine.set_log(log));
             loaded.version = version;
+            loaded.unconfirmed = Some(head);
             loaded.next_at = started_at + started_at.elapsed() * LOG_TIME_DIVISOR;
         };
         // It fails only while the runtime stops.

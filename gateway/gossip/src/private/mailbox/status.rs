@@ -1,6 +1,9 @@
 //! Where the mail of a topic is, in the words that commands and the page show.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::{
@@ -142,6 +145,11 @@ impl TopicMailbox {
     ) -> Result<Vec<MailReach>, StoreError> {
         self.load_log().await?;
         Ok(self.reaches(names, |machine, member, now| machine.mail_of_event(member, &id, now)))
+    }
+
+    /// The events that are at no relay for some member, with their `created_at`, as of the last [`Self::status`].
+    pub fn events_waiting_here(&self) -> BTreeSet<(u64, EventId)> {
+        self.with(|machine, context| machine.events_waiting_here(context.now))
     }
 
     fn reaches(

@@ -1,6 +1,6 @@
 //! Says where the mail for each member is. It claims only what a relay has returned, or the member has reported.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -70,6 +70,15 @@ impl RelayFailure {
     }
 }
 
+/// The events for a member that are at none of its relays, with their `created_at`.
+fn unmailed(pair: &Pair, mail: &MemberMail) -> Vec<(u64, EventId)> {
+    let in_letter = pair.outgoing.letter().map_or(&[][..], |letter| &letter.outline.ids);
+    let mailed: HashSet<_> =
+        if mail.relays_with_mail > 0 { in_letter.iter().collect() } else { HashSet::new() };
+    let events = pair.outgoing.backlog.events.iter().filter(|one| !mailed.contains(&one.id));
+    events.map(|one| (one.created_at, one.id)).collect()
+}
+
 impl Mailbox {
     /// The other members that have a mailbox, if this gateway has one.
     pub fn partners(&self) -> Vec<MemberId> {
@@ -86,11 +95,8 @@ impl Mailbox {
         let Some(pair) = self.pairs.get(&member) else { return self.mail_without_pair(member) };
         let backlog = &pair.outgoing.backlog;
         let mut mail = self.mail_without_events(member, pair, now);
-        let in_letter = pair.outgoing.letter().map_or(&[][..], |letter| &letter.outline.ids);
-        let mailed = if mail.relays_with_mail > 0 { in_letter } else { &[] };
-        let mailed: HashSet<_> = mailed.iter().collect();
         mail.events = backlog.events.len();
-        mail.events_here = backlog.events.iter().filter(|one| !mailed.contains(&one.id)).count();
+        mail.events_here = unmailed(pair, &mail).len();
         let has_present_epoch = self.has_present_epoch(member);
         mail.may_lack_removal = !has_present_epoch && !self.situation.epochs.removed().is_empty();
         mail.oversized_events = backlog.oversized.len();
@@ -106,6 +112,21 @@ impl Mailbox {
             MailState::WaitingHere
         };
         mail
+    }
+
+    /// The events that are at no relay for some member, with their `created_at`.
+    pub fn events_waiting_here(&self, now: u64) -> BTreeSet<(u64, EventId)> {
+        let of_pair = |(member, pair): (&MemberId, &Pair)| {
+            unmailed(pair, &self.mail_without_events(*member, pair, now))
+        };
+        self.pairs.iter().flat_map(of_pair).collect()
+    }
+
+    /// Whether some member has all events of the log.
+    pub fn is_collected_by_any(&self) -> bool {
+        let mut backlogs = self.pairs.values().map(|pair| &pair.outgoing.backlog);
+        self.log.is_some()
+            && backlogs.any(|backlog| backlog.events.is_empty() && backlog.oversized.is_empty())
     }
 
     /// The state of one event of the topic for a member.

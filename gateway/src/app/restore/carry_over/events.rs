@@ -1,4 +1,4 @@
-//! Keeps through a restore: requests to delete, what waits, and the files of private topics.
+//! Keeps through a restore: requests to delete, held events, and the files of private topics.
 
 use std::{collections::BTreeSet, fs, io, net::Ipv4Addr, path::Path, sync::Arc};
 
@@ -82,32 +82,21 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Adds the events that wait for a review, to be shared, or for a delivery. Plugins have decided about them.
-    pub(super) async fn keep_waiting_events(
-        &self,
-        same: &BTreeSet<TopicName>,
-    ) -> anyhow::Result<()> {
+    /// Adds the events that wait for a review or a job.
+    pub(super) async fn keep_reviews(&self, same: &BTreeSet<TopicName>) -> anyhow::Result<()> {
         let mut reviews = self.read("review queue", Aside::reviews).unwrap_or_default();
         for review in &mut reviews {
             review.placement = self.in_present_topics(review.placement.clone(), same);
         }
-        self.core.store.keep_reviews(reviews).await?;
-
-        let waiting = self.read("waiting events", Aside::waiting_events).unwrap_or_default();
-        let submitted = waiting.into_iter().map(|(event, placement)| {
-            let target = Target::Approved(self.in_present_topics(placement, same));
-            self.core.ingest.submit(Candidate { event, origin: Origin::Import, target })
-        });
-        for outcome in join_all(submitted).await {
-            if let Some(reason) = outcome.refusal() {
-                tracing::warn!("cannot keep a waiting event of the previous data: {reason}");
-            }
-        }
-        Ok(())
+        Ok(self.core.store.keep_reviews(reviews).await?)
     }
 
     /// Drops the topics that are not joined now, or whose names mean other topics.
-    fn in_present_topics(&self, mut placement: Placement, same: &BTreeSet<TopicName>) -> Placement {
+    pub(super) fn in_present_topics(
+        &self,
+        mut placement: Placement,
+        same: &BTreeSet<TopicName>,
+    ) -> Placement {
         let is_public = placement.audience == Audience::Public;
         placement.topics.retain(|topic| {
             same.contains(topic) || is_public && self.core.joined.contains(topic.as_str())

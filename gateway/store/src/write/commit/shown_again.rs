@@ -1,4 +1,4 @@
-//! Appends log entries for events that are no longer hidden, because streams have skipped them.
+//! Appends log entries for events that are no longer hidden or kept back, because streams have skipped them.
 
 use nostr_gateway_pipeline::{Audience, LocalReason, LogEntry};
 use rusqlite::{Connection, OptionalExtension};
@@ -7,6 +7,7 @@ use super::Writer;
 use crate::{
     audience, event_rows, hidden,
     query::{self, SHOWN_AGAIN},
+    sending::streams,
 };
 
 impl Writer<'_> {
@@ -18,7 +19,7 @@ impl Writer<'_> {
     ) -> rusqlite::Result<()> {
         let rows = hidden::shown_again(connection, self.changed.ended_hides.take())?;
         // A stream that starts later finds the first entries shown.
-        if rows.is_empty() || !has_sending_stream(connection)? {
+        if rows.is_empty() || !streams::any(connection)? {
             return Ok(());
         }
         for row in rows {
@@ -34,8 +35,4 @@ impl Writer<'_> {
         }
         Ok(())
     }
-}
-
-fn has_sending_stream(connection: &Connection) -> rusqlite::Result<bool> {
-    connection.prepare_cached("SELECT 1 FROM upstream_up")?.exists([])
 }

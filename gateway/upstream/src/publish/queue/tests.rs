@@ -13,7 +13,7 @@ fn entry(seq: Seq, origin: &str) -> LogEntry {
 
 /// A queue with events at these positions.
 fn publish_queue(seqs: std::ops::RangeInclusive<Seq>, now: Instant) -> PublishQueue {
-    let mut publish_queue = PublishQueue::new("wss://a".into(), 0);
+    let mut publish_queue = PublishQueue::new("wss://a".into(), 0, SharedProgress::default());
     for seq in seqs.clone() {
         publish_queue.take(&entry(seq, "client"), now);
     }
@@ -51,6 +51,10 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
+fn dropped(queue: &PublishQueue) -> Vec<DroppedEvent> {
+    std::mem::take(&mut queue.progress.lock().unsaved.dropped)
+}
+
 #[test]
 fn events_in_flight_are_limited_and_answers_move_the_position() {
     let now = Instant::now();
@@ -58,21 +62,18 @@ fn events_in_flight_are_limited_and_answers_move_the_position() {
     assert_eq!(sent(&mut publish_queue, now), (1..=64).collect::<Vec<_>>());
     answer(&mut publish_queue, 2, ACCEPTED, now);
     answer(&mut publish_queue, 3, SendResult::Accepted { is_new: false }, now);
-    assert_eq!(
-        (publish_queue.watermark().position(), sent(&mut publish_queue, now)),
-        (0, vec![65, 66])
-    );
+    assert_eq!((publish_queue.position(), sent(&mut publish_queue, now)), (0, vec![65, 66]));
     answer(&mut publish_queue, 1, ACCEPTED, now);
-    assert_eq!(publish_queue.watermark().position(), 3);
+    assert_eq!(publish_queue.position(), 3);
     assert_eq!((publish_queue.sent.taken, publish_queue.sent.known), (2, 1));
     publish_queue.skip(4);
-    assert_eq!(publish_queue.watermark().position(), 4);
+    assert_eq!(publish_queue.position(), 4);
 }
 
 #[test]
 fn events_from_topics_are_delayed() {
     let now = Instant::now();
-    let mut publish_queue = PublishQueue::new("wss://a".into(), 0);
+    let mut publish_queue = PublishQueue::new("wss://a".into(), 0, SharedProgress::default());
     publish_queue.take(&entry(1, "topic/x"), now);
     publish_queue.take(&entry(2, "client"), now);
     publish_queue.read_to(2);
@@ -94,7 +95,7 @@ fn events_keep_their_order_when_the_connection_is_lost_or_the_relay_is_busy() {
         for seq in [3, 1] {
             answer(&mut publish_queue, seq, later(cause, ""), now + seconds(2));
         }
-        assert_eq!((publish_queue.watermark().position(), publish_queue.dropped()), (0, vec![]));
+        assert_eq!((publish_queue.position(), dropped(&publish_queue)), (0, vec![]));
         assert_eq!(sent(&mut publish_queue, now + seconds(2)), [1, 3, 4]);
     }
 }
@@ -132,7 +133,7 @@ fn a_failing_plugin_delays_events_and_loses_none() {
         assert!(*until <= now + seconds(60), "{round}");
         now = *until;
     }
-    assert_eq!((publish_queue.watermark().position(), publish_queue.dropped().len()), (0, 0));
+    assert_eq!((publish_queue.position(), dropped(&publish_queue).len()), (0, 0));
     let mut gone = Vec::new();
     loop {
         let few = sent(&mut publish_queue, now);
@@ -144,7 +145,7 @@ fn a_failing_plugin_delays_events_and_loses_none() {
         }
         gone.extend(few);
     }
-    assert_eq!((gone.len(), publish_queue.watermark().position()), (100, 100));
+    assert_eq!((gone.len(), publish_queue.position()), (100, 100));
     assert!(publish_queue.sent.refused.is_empty());
 }
 
@@ -154,7 +155,7 @@ fn an_event_on_which_a_plugin_always_fails_is_finally_dropped() {
     let mut publish_queue = publish_queue(1..=1, now);
     let mut next = 2;
     for _ in 0..=STUCK_AFTER.as_secs() / 60 {
-        assert_eq!(publish_queue.watermark().position(), 0, "it may be mended yet");
+        assert_eq!(publish_queue.position(), 0, "it may be mended yet");
         publish_queue.take(&entry(next, "client"), now);
         publish_queue.read_to(next);
         next += 1;
@@ -167,7 +168,7 @@ fn an_event_on_which_a_plugin_always_fails_is_finally_dropped() {
         }
         now += seconds(60);
     }
-    assert_eq!(publish_queue.watermark().position(), next - 1);
+    assert_eq!(publish_queue.position(), next - 1);
     assert_eq!(publish_queue.sent.refused, BTreeMap::from([("plugin", 1)]));
     assert_eq!(publish_queue.plugin_pause(), None);
 }
@@ -184,8 +185,8 @@ fn a_final_refusal_drops_the_event() {
         SendResult::Refused { refusal: PublishRefusal::Invalid, text },
         now,
     );
-    assert_eq!(publish_queue.watermark().position(), 1);
-    let [dropped] = &publish_queue.dropped()[..] else { panic!("one") };
+    assert_eq!(publish_queue.position(), 1);
+    let [dropped] = &dropped(&publish_queue)[..] else { panic!("one") };
     assert_eq!((&*dropped.reason, dropped.at), ("invalid: too new", 1));
 }
 
@@ -202,7 +203,7 @@ fn an_event_in_several_topics_is_sent_once() {
     publish_queue.read_to(2);
     assert_eq!(sent(&mut publish_queue, now), [1]);
     answer(&mut publish_queue, 1, ACCEPTED, now);
-    assert_eq!(publish_queue.watermark().position(), 2);
+    assert_eq!(publish_queue.position(), 2);
 }
 
 #[test]

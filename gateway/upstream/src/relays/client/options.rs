@@ -24,6 +24,8 @@ const PROXY_DOCUMENT_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct RelayClientOptions {
     /// Key for answering challenges (NIP-42); `None` disables authentication.
     pub auth: Option<Arc<Keys>>,
+    /// Each connection answers challenges with a new key, which ties it to nothing else.
+    pub has_throwaway_key: bool,
     /// Connects only to globally reachable addresses, for URLs from other people's lists.
     pub only_global: bool,
     pub timeouts: Timeouts,
@@ -74,6 +76,7 @@ impl RelayClientOptions {
             .map_or(MAX_DNS_LOOKUPS, |n| n.get().max(MAX_DNS_LOOKUPS));
         Self {
             auth: None,
+            has_throwaway_key: false,
             only_global: false,
             timeouts: Timeouts::default(),
             max_message: longest_event.max(MIN_MAX_MESSAGE),

@@ -25,6 +25,7 @@ pub async fn restart(gateway: &mut Gateway) {
         intake: old.intake.clone(),
         options: old.options.clone(),
         reader: old.reader.clone(),
+        sending: old.sending.clone(),
         store: old.store.clone(),
         follows: old.follows.clone(),
         own_urls: old.own_urls.clone(),

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use nostr_gateway_pipeline::Seq;
 use tokio::time::Instant;
+
+use crate::Seq;
 
 /// Log positions that were read and are not answered yet.
 #[derive(Debug, Default)]
@@ -48,8 +49,13 @@ impl LowWatermark {
         self.open.first_key_value().map(|(_, since)| *since)
     }
 
+    /// Whether this position is not read or not answered yet.
+    pub fn is_open(&self, seq: Seq) -> bool {
+        seq > self.read || self.open.contains_key(&seq)
+    }
+
     /// Number of open positions.
-    pub fn len(&self) -> usize {
+    pub fn open_count(&self) -> usize {
         self.open.len()
     }
 }
@@ -67,14 +73,14 @@ mod tests {
             watermark.open(seq, now);
         }
         watermark.read_to(20);
-        assert_eq!((watermark.position(), watermark.read(), watermark.len()), (11, 20, 3));
+        assert_eq!((watermark.position(), watermark.read(), watermark.open_count()), (11, 20, 3));
         watermark.close(15);
         assert_eq!(watermark.position(), 11);
         watermark.close(12);
         assert_eq!(watermark.position(), 16, "15 was answered before");
         watermark.close(17);
         watermark.close(17);
-        assert_eq!((watermark.position(), watermark.len()), (20, 0));
+        assert_eq!((watermark.position(), watermark.open_count()), (20, 0));
         watermark.read_to(5);
         assert_eq!(watermark.position(), 20, "it never goes back");
     }

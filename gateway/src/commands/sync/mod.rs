@@ -1,5 +1,7 @@
 //! Synchronizes with a relay once.
 
+mod left_out;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -116,7 +118,8 @@ impl Command for RelaySync {
         }
         let filter = self.selection()?;
         let address = input::relay_url(&self.url).map_err(CommandError::invalid)?;
-        let url = Url::parse(&address).map_err(CommandError::invalid)?;
+        let written = input::relay_url_as_written(&self.url).map_err(CommandError::invalid)?;
+        let url = Url::parse(&written).map_err(CommandError::invalid)?;
         if let Some(proxy) = &self.proxy {
             services.options = services.options.with_proxy(ProxyRules::only(proxy));
         }
@@ -145,7 +148,12 @@ impl Command for RelaySync {
                 if let Some(running) = gateway.running.as_ref().filter(|_| down && !dry_run) {
                     running.streams.synced(&address, since);
                 }
-                return Ok(counts.stats());
+
+                let mut counts = counts.stats();
+                if up {
+                    self.count_left_out(gateway, &mut counts.left_out).await?;
+                }
+                return Ok(counts);
             }
             Some(Err(error @ RelaySyncError::TooMany)) => CommandError::refused(error),
             Some(Err(error)) => CommandError::failed(error),
@@ -202,6 +210,6 @@ impl Command for RelaySync {
             text += &format!("{sent} sent, {not_taken} rejected by the relay, {stayed} withheld\n");
             text += &reasons(&counts.reasons_there);
         }
-        text
+        text + &left_out::text(&counts.left_out)
     }
 }

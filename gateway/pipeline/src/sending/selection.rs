@@ -1,0 +1,321 @@
+//! Decides which entries of the event log a stream sends to a relay.
+
+use std::fmt;
+
+use nostr_gateway_protocol::{TopicName, context::PROFILE_KINDS, kinds, stream_filter};
+
+use super::{Doubt, KeptBackCause, Period, PublishCursor, SendSettings, SharedProgress};
+use crate::{
+    EphemeralEvent, LogEntry, Origin, Previous, PrivateTopics, Seq, StreamRelay, WayOut,
+    origin::{is_fetched, is_from_relay},
+};
+
+const NARROWED: &str = "the stream was changed while it waited, and no longer selects it";
+const IN_DOUBT: &str = "a restore or a repair has lost whether it was banned or hidden";
+
+/// Which events a stream sends to one of its relays.
+#[derive(Clone)]
+pub struct PublishSelection {
+    pub relay: StreamRelay,
+    /// Those with which the stream sends now, or has last sent.
+    pub settings: SendSettings,
+    /// As it was saved.
+    pub cursor: PublishCursor,
+    /// That of the running sender, which is ahead of the cursor.
+    pub progress: Option<SharedProgress>,
+    pub(super) periods: Vec<Period>,
+    pub(super) sends_old_fetched: bool,
+    pub(super) doubt: Option<Doubt>,
+    pub(super) private: PrivateTopics,
+}
+
+/// A log entry that is meant for the relay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chosen {
+    /// The topic for which it is sent.
+    pub topic: Option<TopicName>,
+    /// It does not match the filter, and is meant only if it is the context of an event that does.
+    pub only_as_context: bool,
+    /// Why it is not sent before the operator says so.
+    pub objection: Option<&'static str>,
+}
+
+/// Why a log entry is not meant for the relay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Exclusion {
+    FromRelay,
+    Barred(&'static str),
+    OnlyReceives,
+    OnlyReceivedThen,
+    BeforeStart,
+    BeforeChange,
+    OtherTopic,
+    Hidden,
+    KeptBack(KeptBackCause),
+    Unmatched,
+}
+
+impl fmt::Display for Exclusion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::FromRelay => "it came from this relay",
+            Self::Barred(why) => why,
+            Self::OnlyReceives => "the stream only receives; sending needs --direction both",
+            Self::OnlyReceivedThen => "it was written while the stream only received",
+            Self::BeforeStart => "it was written before the stream began (--history)",
+            Self::BeforeChange => {
+                "it was written before the stream had its present filter and topics"
+            }
+            Self::OtherTopic => "it is in none of the stream's topics",
+            Self::Hidden => "it is hidden",
+            Self::Unmatched => "it does not match the filter",
+            Self::KeptBack(cause) => {
+                return write!(
+                    f,
+                    "it is kept back, because it was {}; `{}` sends it",
+                    cause.text(),
+                    cause.command()
+                );
+            }
+        })
+    }
+}
+
+impl PublishSelection {
+    /// Whether this log entry is a reason to send its event. An event in several topics may have several such
+    /// entries. `now` is in Unix seconds.
+    pub fn choose(&self, entry: &LogEntry, now: u64) -> Result<Chosen, Exclusion> {
+        if self.is_from_relay(&entry.origin) {
+            return Err(Exclusion::FromRelay);
+        }
+
+        // Where both have a reason against it, the operator is helped more by the present one.
+        let at_present = self.apply(&self.settings, entry, now);
+        let when_written = self
+            .settings_when_written(entry, now)
+            .and_then(|settings| self.apply(settings, entry, now).or(Err(Exclusion::BeforeChange)));
+        let chosen = match when_written {
+            Ok(chosen) => chosen,
+            Err(exclusion) => return at_present.and(Err(exclusion)),
+        };
+
+        // A request to delete must reach what was sent, whatever has changed since.
+        if kinds::is_request(entry.event.kind) {
+            return Ok(chosen);
+        }
+
+        // Narrower settings stop an event at once. If it was waiting then, the operator is told.
+        let was_waiting = self.periods.last().is_some_and(|last| entry.seq <= last.start.seq);
+        let objection = match self.narrowing(entry, &chosen, at_present) {
+            Some(_) if was_waiting => Some(NARROWED),
+            Some(exclusion) => return Err(exclusion),
+            None => self.is_in_doubt(entry).then_some(IN_DOUBT),
+        };
+        Ok(Chosen { objection, ..chosen })
+    }
+
+    /// The settings that the stream had when the event was written.
+    fn settings_when_written(
+        &self,
+        entry: &LogEntry,
+        now: u64,
+    ) -> Result<&SendSettings, Exclusion> {
+        if entry.seq > self.last_position() {
+            return Err(Exclusion::OnlyReceives);
+        }
+        let created_at = entry.event.created_at;
+        if self.is_before_start(entry) && created_at < self.cursor.since {
+            return Err(Exclusion::BeforeStart);
+        }
+
+        // A period from the future has begun while the clock was ahead, so only its log position counts.
+        let stored_in = self
+            .periods
+            .iter()
+            .rposition(|period| period.start.seq < stored_at(entry))
+            .unwrap_or(0);
+        let has_begun = |period: &Period| {
+            !goes_by_date(entry) || period.start.time <= created_at || period.start.time > now
+        };
+        let written_in = self.periods[..=stored_in].iter().rposition(has_begun).unwrap_or(0);
+        let Some(settings) = self.settings_in(written_in) else {
+            let is_request = kinds::is_request(entry.event.kind);
+            return if is_request { Ok(&self.settings) } else { Err(Exclusion::OnlyReceivedThen) };
+        };
+
+        // History is selected by the settings with which the stream gets to it.
+        let reached_in = if stored_at(entry) > self.cursor.start.seq {
+            stored_in
+        } else {
+            self.cursor.first_period
+        };
+        let is_history = |later: &&SendSettings| {
+            self.sends_old_fetched || later.history_s > 0 && created_at >= self.cursor.since
+        };
+        Ok(self.settings_in(reached_in).filter(is_history).unwrap_or(settings))
+    }
+
+    fn settings_in(&self, period: usize) -> Option<&SendSettings> {
+        self.periods.get(period)?.settings.as_ref()
+    }
+
+    /// Whether the event was written before the stream began to send to this relay.
+    fn is_before_start(&self, entry: &LogEntry) -> bool {
+        let start = self.cursor.start;
+        stored_at(entry) <= start.seq
+            || goes_by_date(entry) && !self.sends_old_fetched && entry.event.created_at < start.time
+    }
+
+    /// Why the present settings would not select an entry that earlier ones did.
+    fn narrowing(
+        &self,
+        entry: &LogEntry,
+        chosen: &Chosen,
+        at_present: Result<Chosen, Exclusion>,
+    ) -> Option<Exclusion> {
+        let since = self.cursor.start.time.saturating_sub(self.settings.history_s);
+        match at_present {
+            Err(exclusion) => Some(exclusion),
+            Ok(present) if present.only_as_context && !chosen.only_as_context => {
+                Some(Exclusion::Unmatched)
+            }
+            Ok(_) if self.is_before_start(entry) && entry.event.created_at < since => {
+                Some(Exclusion::BeforeStart)
+            }
+            Ok(_) => None,
+        }
+    }
+
+    fn is_in_doubt(&self, entry: &LogEntry) -> bool {
+        let Some(Doubt { after, until }) = self.doubt else { return false };
+        let is_from_then = entry.seq <= until.seq
+            || is_fetched(&entry.origin) && entry.event.created_at < until.time;
+        is_from_then && entry.seq > after && self.cursor.start.seq <= until.seq
+    }
+
+    /// Applies settings to an entry, whatever its time.
+    fn apply(
+        &self,
+        settings: &SendSettings,
+        entry: &LogEntry,
+        now: u64,
+    ) -> Result<Chosen, Exclusion> {
+        let topic = self.topic_for(&settings.topics, entry, now)?;
+        let only_as_context = !stream_filter::belongs_to(&settings.filter, &entry.event);
+        if only_as_context && !settings.context {
+            return Err(Exclusion::Unmatched);
+        }
+        Ok(Chosen { topic, only_as_context, objection: None })
+    }
+
+    /// Checks that an event may leave, whatever its time and the filter, and returns the topic for which it does.
+    pub fn may_leave(&self, entry: &LogEntry, now: u64) -> Result<Option<TopicName>, Exclusion> {
+        let settings = self.periods.iter().rev().filter_map(|period| period.settings.as_ref());
+        let mut results = settings.map(|settings| self.topic_for(&settings.topics, entry, now));
+        results
+            .find(|result| *result != Err(Exclusion::OtherTopic))
+            .unwrap_or(Err(Exclusion::OtherTopic))
+    }
+
+    /// Checks that the event has just become public, is shown again, or has entered one of these topics.
+    fn topic_for(
+        &self,
+        topics: &[TopicName],
+        entry: &LogEntry,
+        now: u64,
+    ) -> Result<Option<TopicName>, Exclusion> {
+        let LogEntry { event, reach, .. } = entry;
+        if let Some(why) = reach.audience.barred_from(WayOut::Relay, event, now) {
+            return Err(Exclusion::Barred(why));
+        }
+
+        // The entry of an event that is shown again counts for each topic that shows it.
+        let entered = match &reach.previous {
+            Previous::Hidden { shown_in, .. } => shown_in,
+            _ => entry.topic.as_slice(),
+        };
+        let topic = entered.iter().find(|topic| self.is_sent_topic(topics, topic));
+        let is_new =
+            if topics.is_empty() { reach.previous != Previous::Same } else { topic.is_some() };
+        if !is_new {
+            return Err(Exclusion::OtherTopic);
+        }
+
+        if reach.hidden.applies(!topics.is_empty()) {
+            return Err(Exclusion::Hidden);
+        }
+        let applies =
+            |place: Option<&TopicName>| topics.is_empty() || place.is_none() || place == topic;
+        match reach.kept_back.iter().find(|kept| applies(kept.topic.as_ref())) {
+            Some(kept) => Err(Exclusion::KeptBack(kept.cause.clone())),
+            None => Ok(topic.cloned()),
+        }
+    }
+
+    /// A topic may have become private since the stream was configured.
+    fn is_sent_topic(&self, topics: &[TopicName], topic: &TopicName) -> bool {
+        (topics.is_empty() || topics.contains(topic)) && !self.is_private(topic)
+    }
+
+    pub fn is_private(&self, topic: &TopicName) -> bool {
+        self.private.contains(topic)
+    }
+
+    /// Whether an ephemeral event is sent.
+    pub fn wants_ephemeral(&self, ephemeral: &EphemeralEvent, now: u64) -> bool {
+        let EphemeralEvent { event, topics, reach, origin } = ephemeral;
+        let is_theirs = matches!(origin, Origin::Upstream { url, .. } if *url == self.relay.url);
+        let may_leave = |topic: Option<TopicName>| {
+            let entry = LogEntry {
+                seq: 0,
+                event: event.shared().clone(),
+                topic,
+                reach: reach.clone(),
+                origin: "".into(),
+            };
+            self.topic_for(&self.settings.topics, &entry, now).is_ok()
+        };
+        !is_theirs
+            && self.settings.filter.matches(event)
+            && topics.iter().cloned().map(Some).chain([None]).any(may_leave)
+    }
+
+    pub fn is_from_relay(&self, origin: &str) -> bool {
+        is_from_relay(origin, &self.relay.stream, &self.relay.url)
+    }
+
+    /// The log position up to which everything is done.
+    pub fn position(&self) -> Seq {
+        self.progress.as_ref().map_or(self.cursor.seq, |live| live.lock().watermark.position())
+    }
+
+    /// No later entry is chosen while the stream only receives.
+    pub fn last_position(&self) -> Seq {
+        match self.periods.last() {
+            Some(Period { start, settings: None }) => start.seq,
+            _ => Seq::MAX,
+        }
+    }
+
+    /// Whether the sender has yet to read this entry, or to get its answer.
+    pub fn is_open(&self, seq: Seq) -> bool {
+        self.progress
+            .as_ref()
+            .map_or(seq > self.cursor.seq, |live| live.lock().watermark.is_open(seq))
+    }
+}
+
+/// An event that is shown again counts from its first entry.
+const fn stored_at(entry: &LogEntry) -> Seq {
+    match entry.reach.previous {
+        Previous::Hidden { first, .. } => first,
+        _ => entry.seq,
+    }
+}
+
+/// Whether the event counts as written at its `created_at`, and not when it was stored. Peers and relays deliver
+/// events at any later time. But an old profile or request is still the current one.
+fn goes_by_date(entry: &LogEntry) -> bool {
+    let kind = entry.event.kind;
+    is_fetched(&entry.origin) && !PROFILE_KINDS.contains(&kind) && !kinds::is_request(kind)
+}

@@ -1,0 +1,119 @@
+//! Reads from the previous data what was kept from relays, and what was still to be sent.
+
+use std::collections::BTreeSet;
+
+use nostr_gateway_pipeline::{
+    DiscardReason, Placement, Seq, StoreError,
+    sending::{LiveProgress, SendingStream},
+};
+use nostr_gateway_protocol::{Event, EventId};
+use rusqlite::Connection;
+
+use super::Aside;
+use crate::{
+    Store, audience, discarded, event_rows,
+    sending::{owed::OwedEvents, streams},
+};
+
+/// A stored event that has yet to leave.
+pub struct UnsentEvent {
+    /// The position of its last log entry.
+    pub seq: Seq,
+    pub event: Event,
+    pub placement: Placement,
+}
+
+/// The decisions against events and authors, as the columns `item`, `place` and `plugin` of `kept_back`.
+pub struct Withholdings(BTreeSet<(Vec<u8>, String, String)>);
+
+fn withholdings(connection: &Connection) -> rusqlite::Result<Withholdings> {
+    let [deleted, rejected, held] =
+        [DiscardReason::Removed, DiscardReason::Rejected, DiscardReason::Held]
+            .map(discarded::number);
+    let mut sql = format!(
+        "SELECT unhex(item), '', '' FROM moderation WHERE list IN ('banned_pubkeys', 'banned_events') \
+         UNION ALL SELECT id, place, '' FROM hidden_ids \
+         UNION ALL SELECT id, place, plugin FROM hidden CROSS JOIN events ON row = event \
+         UNION ALL SELECT id, '', coalesce(plugin, '') FROM gone \
+         WHERE cause & 15 IN ({deleted}, {rejected}, {held}) AND id NOT IN (SELECT id FROM review_queue)"
+    );
+    if connection.table_exists(None, "kept_back")? {
+        sql += " UNION ALL SELECT item, place, plugin FROM kept_back \
+                UNION ALL SELECT id, '', '' FROM upstream_dropped WHERE cause = 'withheld'";
+    }
+    connection
+        .prepare(&sql)?
+        .query_map([], |row| row.try_into())?
+        .collect::<Result<_, _>>()
+        .map(Withholdings)
+}
+
+impl Aside {
+    pub fn withholdings(&self) -> Result<Withholdings, StoreError> {
+        Ok(withholdings(&self.0)?)
+    }
+
+    /// Empty for an earlier format.
+    pub fn sending_streams(&self) -> Result<Vec<SendingStream>, StoreError> {
+        if self.0.table_exists(None, "upstream_records")? {
+            Ok(streams::load(&self.0)?)
+        } else {
+            Ok(Vec::new())
+        }
+    }
+
+    /// The events that wait to be shared or delivered, those whose delivery has failed, and the owed ones that clients
+    /// have published here. Oldest first.
+    pub fn unsent_events(&self) -> Result<Vec<UnsentEvent>, StoreError> {
+        let queued = "SELECT id FROM held_events UNION SELECT id FROM deliveries \
+                      WHERE state IN ('pending', 'failed') AND channel <> 'stream'";
+        let mut rows = BTreeSet::from_iter(
+            self.select(queued, |row| event_rows::row_of(&self.0, &EventId(row.get(0)?)))?,
+        );
+
+        // This reads all events, and damage is a common reason for a restore.
+        if let Err(error) = self.add_owed_rows(&mut rows) {
+            tracing::warn!("cannot find all unsent events of the previous data: {error}");
+        }
+
+        let mut last_entry = self.0.prepare(
+            "SELECT coalesce(max(seq), ?1) FROM joins WHERE event = ?1 AND seq > ?1 AND topic > 0",
+        )?;
+        let mut events = Vec::new();
+        for row in rows {
+            events.push(UnsentEvent {
+                seq: last_entry.query_row([row], |row| row.get(0).map(i64::cast_unsigned))?,
+                event: event_rows::read_event(&self.0, row)?,
+                placement: audience::placement_of(&self.0, row)?,
+            });
+        }
+        events.sort_by_key(|unsent| unsent.seq);
+        Ok(events)
+    }
+
+    fn add_owed_rows(&self, rows: &mut BTreeSet<i64>) -> Result<(), StoreError> {
+        let owed = OwedEvents::load(&self.0, &LiveProgress::default())?;
+        let sql = "SELECT row FROM events WHERE origin = (SELECT origin FROM origins WHERE name = 'client') \
+                   ORDER BY row DESC";
+        for row in self.0.prepare(sql)?.query_map([], |row| row.get(0))? {
+            let row = row?;
+            if !owed.of_row(&self.0, row)?.is_empty() {
+                rows.insert(row);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Store {
+    /// Keeps back what the previous data kept from relays, unless the restored data does so itself.
+    pub async fn keep_withholdings(&self, previous: Withholdings) -> Result<(), StoreError> {
+        let saved = self.change(move |connection| {
+            let sql = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) VALUES (?1, ?2, ?3, 'restore')";
+            let mut insert = connection.prepare(sql)?;
+            let restored = withholdings(connection)?;
+            previous.0.difference(&restored.0).map(|columns| insert.execute(columns.clone())).sum()
+        });
+        saved.await.map(drop)
+    }
+}

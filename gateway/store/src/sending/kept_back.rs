@@ -1,0 +1,258 @@
+//! The table `kept_back`: events that no relay gets until someone decides about them.
+//!
+//! It has ids and keys, not rows, because such an event may not be stored yet. A row without a cause keeps nothing
+//! back. It only remembers a plugin's decision that no other table has, in case that plugin is turned off.
+
+use std::collections::HashSet;
+
+use nostr_gateway_pipeline::{
+    DiscardReason, StoreError,
+    sending::{KeptBack, KeptBackCause},
+};
+use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, embedded::originals, kinds};
+use rusqlite::{Connection, Params, Row};
+
+use super::streams;
+use crate::{Store, discarded, event_rows, memory::topic_versions::ChangeTracker};
+
+/// Limit on the rows without a cause. Anyone can cause them.
+const MAX_REMEMBERED: u32 = 10_000;
+/// Rows that are released per commit.
+const RELEASE_CHUNK: u32 = 2_000;
+
+/// An SQL condition: the row has the cause `?1`, and for a plugin, its id `?2`.
+const HAS_CAUSE: &str = "cause = ?1 AND coalesce(plugin = ?2, true)";
+
+/// What the operator lets go.
+#[derive(Debug, Clone)]
+pub enum Release {
+    All(KeptBackCause),
+    Event(EventId),
+    Author(PublicKey),
+}
+
+fn columns(cause: &KeptBackCause) -> (&'static str, Option<String>) {
+    match cause {
+        KeptBackCause::Plugin(id) => ("plugin", Some(id.clone())),
+        KeptBackCause::Restore => ("restore", None),
+        KeptBackCause::Import => ("import", None),
+    }
+}
+
+fn read_cause(row: &Row<'_>) -> rusqlite::Result<KeptBackCause> {
+    Ok(match row.get_ref("cause")?.as_str()? {
+        "plugin" => KeptBackCause::Plugin(row.get("plugin")?),
+        "import" => KeptBackCause::Import,
+        _ => KeptBackCause::Restore,
+    })
+}
+
+/// False if nothing is kept back, as on most gateways.
+pub(crate) fn may_be_any(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.prepare_cached("SELECT 1 FROM kept_back")?.exists([])
+}
+
+/// The ids and keys by which an event can be kept back. A ban does not stop its author's requests to delete.
+pub(super) fn items(event: &Event) -> Vec<[u8; 32]> {
+    let mut items = vec![event.id.0];
+    items.extend(originals(event).iter().map(|id| id.0));
+    if !kinds::is_request(event.kind) {
+        items.push(event.pubkey.0);
+    }
+    items
+}
+
+pub(crate) fn of_event(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<KeptBack>> {
+    let mut select = connection.prepare_cached(
+        "SELECT place, plugin, cause FROM kept_back WHERE item = ?1 AND cause NOT NULL",
+    )?;
+    let mut all = Vec::new();
+    for item in items(event) {
+        let mut rows = select.query([item])?;
+        while let Some(row) = rows.next()? {
+            let topic = TopicName::new(row.get_ref("place")?.as_str()?).ok();
+            all.push(KeptBack { topic, cause: read_cause(row)? });
+        }
+    }
+    Ok(all)
+}
+
+pub(super) fn among(
+    connection: &Connection,
+    ids: &[EventId],
+) -> rusqlite::Result<HashSet<EventId>> {
+    let mut kept = HashSet::new();
+    if !may_be_any(connection)? {
+        return Ok(kept);
+    }
+
+    for id in ids {
+        if let Some(row) = event_rows::row_of(connection, id)?
+            && !of_event(connection, &event_rows::read_event(connection, row)?)?.is_empty()
+        {
+            kept.insert(*id);
+        }
+    }
+    Ok(kept)
+}
+
+/// Shows up to `max` events again that a plugin hides, and keeps them back instead. Returns how many decisions
+/// that were.
+pub(crate) fn replace_hiding(
+    connection: &Connection,
+    plugin: &str,
+    max: u32,
+) -> rusqlite::Result<usize> {
+    const CHUNK: &str = "plugin = ?1 AND event IN (SELECT event FROM hidden WHERE plugin = ?1 ORDER BY event LIMIT ?2)";
+    let keep = format!(
+        "REPLACE INTO kept_back (item, place, plugin, cause) \
+         SELECT id, place, plugin, 'plugin' FROM hidden CROSS JOIN events ON row = event WHERE {CHUNK}"
+    );
+    connection.execute(&keep, (plugin, max))?;
+    connection.execute(&format!("DELETE FROM hidden WHERE {CHUNK}"), (plugin, max))
+}
+
+/// Remembers how plugins hide an event that is about to be evicted.
+pub(crate) fn remember_hiding(
+    connection: &Connection,
+    row: i64,
+    id: EventId,
+) -> rusqlite::Result<()> {
+    let mut select = connection
+        .prepare_cached("SELECT place, plugin FROM hidden WHERE event = ?1 AND plugin <> ''")?;
+    for hide in select.query_map([row], |row| <(String, String)>::try_from(row))? {
+        let (place, plugin) = hide?;
+        remember(connection, id, &place, &plugin)?;
+    }
+    Ok(())
+}
+
+/// Remembers a plugin's decision against an event that is not stored, and may be fetched again.
+pub(crate) fn remember(
+    connection: &Connection,
+    id: EventId,
+    place: &str,
+    plugin: &str,
+) -> rusqlite::Result<()> {
+    if streams::any(connection)? {
+        let sql = "INSERT OR IGNORE INTO kept_back (item, place, plugin) VALUES (?1, ?2, ?3)";
+        connection.prepare_cached(sql)?.execute((id.0, place, plugin))?;
+
+        let sql = "DELETE FROM kept_back WHERE number = (SELECT max(number) FROM kept_back) - ?1 AND cause ISNULL";
+        connection.prepare_cached(sql)?.execute([MAX_REMEMBERED])?;
+    }
+    Ok(())
+}
+
+/// Keeps back what the plugins have rejected that are no longer among these, before it is fetched again.
+pub(crate) fn keep_rejected(
+    connection: &Connection,
+    enforced: &[String],
+) -> rusqlite::Result<usize> {
+    const IS_OFF: &str = "plugin NOT NULL AND plugin NOT IN (SELECT value FROM json_each(?1))";
+    if !streams::any(connection)? {
+        return Ok(0);
+    }
+    let enforced = serde_json::json!(enforced).to_string();
+
+    // An event that is stored by now was accepted while the plugin was on.
+    let remembered = format!(
+        "UPDATE kept_back SET cause = 'plugin' WHERE cause ISNULL AND {IS_OFF} \
+         AND NOT EXISTS (SELECT 1 FROM events WHERE substr(id, 1, 8) = substr(item, 1, 8) AND id = item)"
+    );
+    connection.execute(&remembered, [&enforced])?;
+
+    let of_peers = format!(
+        "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) \
+         SELECT id, coalesce(name, ''), plugin, 'plugin' FROM gone LEFT JOIN topics USING (topic) \
+         WHERE cause & 15 IN (?2, ?3) AND {IS_OFF} AND id NOT IN (SELECT id FROM review_queue)"
+    );
+    let [rejected, held] = [DiscardReason::Rejected, DiscardReason::Held].map(discarded::number);
+    connection.execute(&of_peers, (&enforced, rejected, held))
+}
+
+/// Deletes the rows that meet an SQL condition, and has the streams look at their events again.
+pub(crate) fn end(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    condition: &str,
+    values: impl Params,
+) -> rusqlite::Result<usize> {
+    let sql = format!(
+        "DELETE FROM kept_back WHERE cause NOT NULL AND {condition} RETURNING item, place, hides"
+    );
+    let ended: Vec<([u8; 32], String, bool)> = connection
+        .prepare_cached(&sql)?
+        .query_map(values, |row| row.try_into())?
+        .collect::<Result<_, _>>()?;
+
+    for (item, place, hides) in &ended {
+        for row in rows_of(connection, item)? {
+            if *hides {
+                let sql = "DELETE FROM hidden WHERE event = ?1 AND place = ?2 AND plugin = '' AND reason = ?3";
+                connection.execute(sql, (row, place, super::marks::IMPORTED))?;
+                changed.has_withdrawn.set(true);
+            }
+            changed.ended_hides.borrow_mut().push((row, place.clone()));
+        }
+    }
+    Ok(ended.len())
+}
+
+/// The stored event with this id, or the events of the author with this key.
+fn rows_of(connection: &Connection, item: &[u8; 32]) -> rusqlite::Result<Vec<i64>> {
+    if let Some(row) = event_rows::row_of(connection, &EventId(*item))? {
+        return Ok(vec![row]);
+    }
+    let sql = "SELECT row FROM authors CROSS JOIN events INDEXED BY events_by_author USING (author) WHERE pubkey = ?1";
+    connection.prepare_cached(sql)?.query_map([item], |row| row.get(0))?.collect()
+}
+
+impl Store {
+    /// Lets the streams send what was kept back. Returns for how many events and authors that has ended.
+    pub async fn release(&self, release: Release) -> Result<u64, StoreError> {
+        let mut released = 0;
+        loop {
+            let release = release.clone();
+            let step = self.writes.change(move |connection, changed| match &release {
+                Release::Event(EventId(item)) | Release::Author(PublicKey(item)) => {
+                    end(connection, changed, "item = ?1", [item])
+                }
+                Release::All(cause) => {
+                    let chunk = format!("number IN (SELECT number FROM kept_back WHERE {HAS_CAUSE} LIMIT {RELEASE_CHUNK})");
+                    end(connection, changed, &chunk, columns(cause))
+                }
+            });
+            match step.await? {
+                0 => return Ok(released),
+                count => released += count,
+            }
+        }
+    }
+
+    /// For each cause, the number of events and authors that are kept back. They need not be stored.
+    pub async fn kept_back_counts(&self) -> Result<Vec<(KeptBackCause, u64)>, StoreError> {
+        let sql = "SELECT count(DISTINCT item), cause, plugin FROM kept_back WHERE cause NOT NULL \
+                   GROUP BY cause, iif(cause = 'plugin', plugin, '')";
+        self.select(sql, (), |row| Ok((read_cause(row)?, row.get::<_, i64>(0)?.cast_unsigned())))
+            .await
+    }
+
+    /// The stored events that are kept back for this cause.
+    pub async fn kept_back_events(&self, cause: KeptBackCause) -> Result<Vec<EventId>, StoreError> {
+        self.query_on(&self.readers.long, None, move |connection, _| {
+            let snapshot = connection.unchecked_transaction()?;
+            let mut items =
+                snapshot.prepare(&format!("SELECT item FROM kept_back WHERE {HAS_CAUSE}"))?;
+            let mut id_of = snapshot.prepare("SELECT id FROM events WHERE row = ?1")?;
+            let mut ids = HashSet::new();
+            for item in items.query_map(columns(&cause), |row| row.get(0))? {
+                for row in rows_of(&snapshot, &item?)? {
+                    ids.insert(EventId(id_of.query_row([row], |row| row.get(0))?));
+                }
+            }
+            Ok(Vec::from_iter(ids))
+        })
+        .await
+    }
+}

@@ -1,0 +1,206 @@
+//! Tells from the saved state which stored events have yet to leave. It needs no running gateway, so limits, restores
+//! and previews can ask it.
+
+use std::{collections::HashMap, sync::Arc};
+
+use nostr_gateway_pipeline::{
+    LogEntry, PrivateTopics, Seq, StoreError,
+    sending::{LiveProgress, PublishSelection},
+};
+use nostr_gateway_protocol::{Event, EventId, TopicName, context, kinds, references::Reference};
+use nostr_gateway_sys::clock::unix_now;
+use rusqlite::{Connection, OptionalExtension};
+
+use super::streams;
+use crate::{Store, event_rows, query, write::queue::WriteCommand};
+
+/// The topics that the event in row `?1` has entered here since another member last confirmed them. What came from a
+/// peer or a relay exists elsewhere.
+const UNCONFIRMED_TOPICS: &str = "SELECT topics.name FROM ( \
+        SELECT row AS seq, topic, origin FROM events WHERE row = ?1 \
+        UNION ALL SELECT seq, topic, origin FROM joins WHERE event = ?1) \
+    CROSS JOIN topics USING (topic) CROSS JOIN origins USING (origin) \
+    WHERE seq > confirmed AND origins.name IN ('client', 'import')";
+
+/// The events that wait in a table, with the URL if it is that of a stream.
+const QUEUED: &str = "SELECT id, NULL FROM deliveries WHERE state = 'pending' \
+    UNION ALL SELECT id, url FROM upstream_dropped WHERE state <> 'dismissed'";
+
+/// Where an event has yet to go.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OwedTo {
+    /// The URL of a stream's relay.
+    Stream(Arc<str>),
+    /// The other members of a topic, directly or by mail.
+    Topic(String),
+    /// A relay of the outbox, or an inbox.
+    Delivery,
+}
+
+/// The state of all ways out at one moment.
+#[derive(Default)]
+pub(crate) struct OwedEvents {
+    relays: Vec<PublishSelection>,
+    /// By row.
+    queued: HashMap<i64, Vec<OwedTo>>,
+    has_topics: bool,
+}
+
+impl OwedEvents {
+    pub fn load(connection: &Connection, live: &LiveProgress) -> rusqlite::Result<Self> {
+        // A dry run or a restore may read a database of an earlier format.
+        if !connection.table_exists(None, "upstream_records")? {
+            return Ok(Self::default());
+        }
+
+        let private = PrivateTopics::default();
+        let streams = streams::load(connection)?;
+        let relays =
+            Vec::from_iter(streams.iter().flat_map(|stream| stream.selections(&private, live)));
+
+        let mut queued = HashMap::<i64, Vec<OwedTo>>::new();
+        for found in connection.prepare_cached(QUEUED)?.query_map([], |row| row.try_into())? {
+            let (id, url): ([u8; 32], Option<Arc<str>>) = found?;
+            let is_in_use =
+                url.as_ref().is_none_or(|url| relays.iter().any(|one| one.relay.url == *url));
+            if is_in_use && let Some(row) = event_rows::row_of(connection, &EventId(id))? {
+                queued.entry(row).or_default().push(url.map_or(OwedTo::Delivery, OwedTo::Stream));
+            }
+        }
+
+        let has_topics = connection
+            .prepare_cached("SELECT 1 FROM topics WHERE confirmed NOT NULL")?
+            .exists([])?;
+        Ok(Self { relays, queued, has_topics })
+    }
+
+    /// Where the event in this row has yet to go. It is read only if a stream has not passed it.
+    pub fn of_row(&self, connection: &Connection, row: i64) -> Result<Vec<OwedTo>, StoreError> {
+        let mut owed = self.queued.get(&row).cloned().unwrap_or_default();
+        if self.has_topics {
+            owed.extend(unconfirmed_topics(connection, row)?.into_iter().map(OwedTo::Topic));
+        }
+
+        let behind = self.relays.iter().filter(|one| one.position() < one.last_position());
+        if let Some(slowest) = behind.map(PublishSelection::position).min() {
+            for entry in query::entries_of(connection, row, slowest)? {
+                for selection in &self.relays {
+                    if is_owed(connection, selection, &entry)? {
+                        owed.push(OwedTo::Stream(selection.relay.url.clone()));
+                    }
+                }
+            }
+        }
+        owed.sort_unstable();
+        owed.dedup();
+        Ok(owed)
+    }
+}
+
+fn unconfirmed_topics(connection: &Connection, row: i64) -> rusqlite::Result<Vec<String>> {
+    connection.prepare_cached(UNCONFIRMED_TOPICS)?.query_map([row], |row| row.get(0))?.collect()
+}
+
+fn is_owed(
+    connection: &Connection,
+    selection: &PublishSelection,
+    entry: &LogEntry,
+) -> rusqlite::Result<bool> {
+    if !selection.is_open(entry.seq) {
+        return Ok(false);
+    }
+    match selection.choose(entry, unix_now()) {
+        Ok(chosen) if chosen.only_as_context => may_be_context(connection, selection, &entry.event),
+        chosen => Ok(chosen.is_ok()),
+    }
+}
+
+/// Only the sender can afford to find out for sure, so in doubt an event counts as context.
+fn may_be_context(
+    connection: &Connection,
+    selection: &PublishSelection,
+    event: &Event,
+) -> rusqlite::Result<bool> {
+    for target in context::answered(event) {
+        let Reference::Id(id) = target else { return Ok(true) };
+        let Some(row) = event_rows::row_of(connection, &id)? else { continue };
+        let note = event_rows::read_event(connection, row).optional()?;
+        let origin = event_rows::origin_of(connection, row).optional()?;
+        if note.is_some_and(|note| selection.settings.filter.matches(&note))
+            || origin.is_some_and(|origin| selection.is_from_relay(&origin))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(kinds::is_request(event.kind) || context::PROFILE_KINDS.contains(&event.kind))
+}
+
+impl Store {
+    /// Records that another member has the events of a topic up to this log position. If the writer is busy, the next
+    /// reconciliation does that.
+    pub(crate) fn confirm_topic(&self, topic: TopicName, seq: Seq) {
+        let sql = "INSERT INTO topics (name, confirmed) VALUES (?1, ?2) \
+                   ON CONFLICT (name) DO UPDATE SET confirmed = ?2 WHERE coalesce(confirmed < ?2, true)";
+        self.writes.try_send(WriteCommand::Run(
+            Box::new(move |connection, _| {
+                Ok(connection.execute(sql, (topic.as_str(), seq.cast_signed()))? as u64)
+            }),
+            Box::new(drop),
+        ));
+    }
+
+    /// The newest `max` events that entered a topic here, and that no other member has confirmed, with their
+    /// `created_at`. A topic that has never had another member owes nothing.
+    pub async fn unconfirmed_in_topic(
+        &self,
+        topic: TopicName,
+        max: usize,
+    ) -> Result<Vec<(EventId, u64)>, StoreError> {
+        let sql = "WITH own AS (SELECT topic, confirmed FROM topics WHERE name = ?1 AND confirmed NOT NULL) \
+                   SELECT event FROM own CROSS JOIN memberships USING (topic) WHERE event > confirmed \
+                   UNION SELECT event FROM own CROSS JOIN joins USING (topic) WHERE seq > confirmed ORDER BY 1 DESC";
+        self.query_on(&self.readers.long, None, move |connection, _| {
+            let snapshot = connection.unchecked_transaction()?;
+            let mut candidates = snapshot.prepare_cached(sql)?;
+            let mut rows = candidates.query([topic.as_str()])?;
+            let mut events = Vec::new();
+            while events.len() < max
+                && let Some(found) = rows.next()?
+            {
+                let row = found.get(0)?;
+                if unconfirmed_topics(&snapshot, row)?.iter().any(|name| name == topic.as_str()) {
+                    let event = event_rows::read_event(&snapshot, row).optional()?;
+                    events.extend(event.map(|event| (event.id, event.created_at)));
+                }
+            }
+            Ok(events)
+        })
+        .await
+    }
+
+    /// The topics that owe this event to their other members.
+    pub async fn topics_owing(&self, id: EventId) -> Result<Vec<String>, StoreError> {
+        self.query(move |connection| match event_rows::row_of(connection, &id)? {
+            Some(row) => Ok(unconfirmed_topics(connection, row)?),
+            None => Ok(Vec::new()),
+        })
+        .await
+    }
+
+    /// How many of these events have yet to leave by any way.
+    pub async fn count_owed(&self, ids: Vec<EventId>) -> Result<u64, StoreError> {
+        let memory = self.memory.clone();
+        self.query(move |connection| {
+            let snapshot = connection.unchecked_transaction()?;
+            let owed = OwedEvents::load(&snapshot, &memory.senders)?;
+            let mut count = 0;
+            for id in &ids {
+                if let Some(row) = event_rows::row_of(&snapshot, id)? {
+                    count += u64::from(!owed.of_row(&snapshot, row)?.is_empty());
+                }
+            }
+            Ok(count)
+        })
+        .await
+    }
+}

@@ -1,0 +1,142 @@
+//! The tables `upstream_records` and `upstream_up`: when each stream has sent, and the cursors of its relays.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use nostr_gateway_pipeline::{
+    Seq, StoreError,
+    sending::{Doubt, Moment, PublishCursor, SendingStream},
+};
+use nostr_gateway_sys::clock::unix_now;
+use rusqlite::{Connection, OptionalExtension, Row, params};
+
+use crate::{Store, open};
+
+/// Whether any stream has ever sent.
+pub(crate) fn any(connection: &Connection) -> rusqlite::Result<bool> {
+    connection.prepare_cached("SELECT 1 FROM upstream_up")?.exists([])
+}
+
+pub(crate) fn load(connection: &Connection) -> rusqlite::Result<Vec<SendingStream>> {
+    let doubt = load_doubt(connection)?;
+    let mut streams = BTreeMap::<Arc<str>, SendingStream>::new();
+    let named =
+        |name: &Arc<str>| SendingStream { name: name.clone(), doubt, ..SendingStream::default() };
+
+    let mut select = connection.prepare_cached("SELECT * FROM upstream_up")?;
+    let mut rows = select.query([])?;
+    while let Some(row) = rows.next()? {
+        let stream = streams.entry(row.get("stream")?).or_insert_with_key(named);
+        stream.cursors.insert(row.get("url")?, cursor(row)?);
+    }
+
+    let mut select = connection.prepare_cached("SELECT stream, record FROM upstream_records")?;
+    let mut rows = select.query([])?;
+    while let Some(row) = rows.next()? {
+        // A damaged record counts as lost, and must not keep the gateway from starting.
+        let stream = streams.entry(row.get("stream")?).or_insert_with_key(named);
+        stream.record = serde_json::from_str(row.get_ref("record")?.as_str()?).unwrap_or_default();
+    }
+    Ok(streams.into_values().collect())
+}
+
+fn cursor(row: &Row<'_>) -> rusqlite::Result<PublishCursor> {
+    let number = |column: &str| row.get(column).map(i64::cast_unsigned);
+    Ok(PublishCursor {
+        seq: number("seq")?,
+        start: Moment { seq: number("began")?, time: number("began_at")? },
+        first_period: number("first_period")? as usize,
+        since: number("since")?,
+        known_after: number("known_after")?,
+        saved_at: number("written_at")?,
+    })
+}
+
+/// Saves the record of a stream, and the cursors of its new relays.
+pub(super) fn save(connection: &Connection, stream: &SendingStream) -> rusqlite::Result<usize> {
+    let mut known =
+        connection.prepare("SELECT 1 FROM upstream_up WHERE stream = ?1 AND url = ?2")?;
+    for (url, cursor) in &stream.cursors {
+        if !known.exists((&stream.name, url))? {
+            save_cursor(connection, &stream.name, url, cursor)?;
+        }
+    }
+
+    let record = serde_json::json!(stream.record).to_string();
+    move_dropped(connection, stream)?;
+    connection.execute("REPLACE INTO upstream_records VALUES (?1, ?2)", (&stream.name, record))
+}
+
+/// What has failed at a replaced address is still to be sent, now to the new one.
+fn move_dropped(connection: &Connection, stream: &SendingStream) -> rusqlite::Result<()> {
+    let sql = "SELECT value FROM upstream_records, json_each(record, '$.urls') WHERE stream = ?1 AND json_valid(record)";
+    let former: Vec<Arc<str>> = connection
+        .prepare(sql)?
+        .query_map([&stream.name], |row| row.get(0))?
+        .collect::<Result<_, _>>()?;
+    let urls = &stream.record.urls;
+
+    let replaced = former.iter().filter(|url| !urls.contains(url));
+    for (old, new) in replaced.zip(urls.iter().filter(|url| !former.contains(url))) {
+        let sql = "UPDATE OR IGNORE upstream_dropped SET url = ?3 WHERE stream = ?1 AND url = ?2 AND state <> 'dismissed'";
+        connection.execute(sql, (&stream.name, old, new))?;
+    }
+    Ok(())
+}
+
+pub(super) fn save_cursor(
+    connection: &Connection,
+    stream: &str,
+    url: &str,
+    cursor: &PublishCursor,
+) -> rusqlite::Result<usize> {
+    let mut replace = connection.prepare_cached(
+        "REPLACE INTO upstream_up (stream, url, seq, began, began_at, first_period, since, known_after, written_at) \
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)",
+    )?;
+    replace.execute(params![
+        stream,
+        url,
+        cursor.seq.cast_signed(),
+        cursor.start.seq.cast_signed(),
+        cursor.start.time.cast_signed(),
+        cursor.first_period as i64,
+        cursor.since.cast_signed(),
+        cursor.known_after.cast_signed(),
+        cursor.saved_at.cast_signed(),
+    ])
+}
+
+fn load_doubt(connection: &Connection) -> rusqlite::Result<Option<Doubt>> {
+    let mut select = connection.prepare_cached("SELECT value FROM state WHERE name = ?1")?;
+    let mut number =
+        |name: &str| select.query_row([name], |row| row.get(0).map(i64::cast_unsigned));
+    let mut read = || {
+        let until = Moment { seq: number("doubt_until")?, time: number("doubt_until_time")? };
+        Ok(Doubt { after: number("doubt_after")?, until })
+    };
+    read().optional()
+}
+
+/// Records that the decisions about what was written until now are lost, apart from the log up to `after`.
+pub(crate) fn save_doubt(connection: &Connection, after: Seq) -> rusqlite::Result<usize> {
+    // A stream may not have passed an earlier doubt yet.
+    let slowest = "SELECT coalesce(min(seq), 0) FROM upstream_up";
+    let slowest = connection.query_row(slowest, [], |row| row.get(0).map(i64::cast_unsigned))?;
+    let earlier = load_doubt(connection)?.filter(|earlier| slowest <= earlier.until.seq);
+    let after = earlier.map_or(after, |earlier| earlier.after.min(after));
+
+    connection.execute(
+        "REPLACE INTO state VALUES ('doubt_after', ?1), ('doubt_until', ?2), ('doubt_until_time', ?3)",
+        [after, open::head(connection)?, unix_now()].map(u64::cast_signed),
+    )
+}
+
+impl Store {
+    /// Records that a restore cannot tell what was banned or hidden since its backup, if a stream could send that.
+    pub async fn doubt_fetched_events(&self) -> Result<(), StoreError> {
+        let saved = self.change(|connection| {
+            if any(connection)? { save_doubt(connection, open::head(connection)?) } else { Ok(0) }
+        });
+        saved.await.map(drop)
+    }
+}

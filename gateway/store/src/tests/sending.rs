@@ -1,0 +1,62 @@
+//! Tests what senders save.
+
+use nostr_gateway_pipeline::{
+    StreamRelay,
+    sending::{
+        Answers, DropCause, DropState, DroppedEvent, Moment, SendSettings, SendStore, SendingStream,
+    },
+};
+use nostr_gateway_protocol::{EventId, Filter};
+
+use super::open;
+
+fn relay(stream: &str) -> StreamRelay {
+    StreamRelay { stream: stream.into(), url: "wss://a".into() }
+}
+
+#[tokio::test]
+async fn saving_a_stream_does_not_move_the_cursor_of_its_sender() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let filter = Filter::parse(r##"{"kinds":[1],"#t":["cats"],"since":5}"##).unwrap();
+    let settings = SendSettings { filter, history_s: u64::MAX, ..SendSettings::default() };
+    let mut stream = SendingStream { name: "s".into(), ..SendingStream::default() };
+    stream.configure(vec!["wss://a".into()], settings, true, Moment { seq: 3, time: 1_000 });
+    store.save_streams(vec![stream.clone()]).await.unwrap();
+
+    let mut ahead = stream.clone();
+    let cursor = ahead.cursors.get_mut("wss://a").unwrap();
+    cursor.seq = 6;
+    store.save_answers(relay("s"), Some(*cursor), Answers::default()).await.unwrap();
+    store.save_streams(vec![stream]).await.unwrap();
+    assert_eq!(store.sending_streams().await.unwrap(), [ahead]);
+}
+
+#[tokio::test]
+async fn dropped_events_are_bounded_and_end_when_the_relay_has_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let id = |n: u64| EventId(n.to_be_bytes().repeat(4).try_into().unwrap());
+    let event = |n| DroppedEvent {
+        url: "wss://a".into(),
+        id: id(n),
+        at: n,
+        reason: "x".repeat(300),
+        cause: DropCause::Failed,
+    };
+    let answers = Answers { dropped: (0..10_050).map(event).collect(), accepted: Vec::new() };
+    store.save_answers(relay("s"), None, answers).await.unwrap();
+
+    let listed = store.dropped("s".into()).await.unwrap();
+    assert!(listed.iter().map(|event| event.at).eq((9_950..10_050).rev()));
+    assert_eq!(listed[0].reason.len(), 200);
+
+    let answers = Answers { dropped: Vec::new(), accepted: vec![id(50)] };
+    store.save_answers(relay("sync"), None, answers).await.unwrap();
+    let [summary] = &store.drop_summaries().await.unwrap()[..] else { panic!() };
+    assert_eq!((summary.events, summary.oldest.at), (9_999, 51));
+
+    store.resolve_dropped("s".into(), DropCause::Failed, DropState::Retry).await.unwrap();
+    assert!(store.drop_summaries().await.unwrap().is_empty());
+    assert_eq!(store.dropped_ids(relay("s"), DropState::Retry).await.unwrap().len(), 9_999);
+}

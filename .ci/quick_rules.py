@@ -25,7 +25,7 @@ RELAY = """access auth bad_messages client_quirks count hosting_friends lifecycl
     phone proxies rate_limits read_access relay* rooms search setups sharing timing::fair_queries tls"""
 STORE = """budgets count damage deletion disk expired_versions full_disk hiding kill negentropy obsolete_copies power
     read_access relay removals::* *retention *search *tools_* upgrade"""
-UPSTREAM = "*bridge_* conversations end_to_end follow mailbox::relays outbox timeline tools_sync upstream_*"
+UPSTREAM = "*bridge_* conversations end_to_end follow mailbox::relays outbox sending timeline tools_sync upstream_*"
 
 # The first rule that matches a file applies.
 RULES = [

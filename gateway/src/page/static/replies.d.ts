@@ -391,6 +391,15 @@ declare namespace Reply {
 		uncollected?: Array<MailReach>;
 		uninformed?: Array<string>;
 	};
+	type LeftOut = {
+		hidden: number;
+		is_partial: boolean;
+		kept_back: number;
+		local: number;
+		owners_command: string | null;
+		private: number;
+		release_commands: Array<string>;
+	};
 	type LimitsSummary = {
 		kv_bytes?: number | null;
 		kv_keys?: number | null;
@@ -705,7 +714,7 @@ declare namespace Reply {
 		since: number;
 		subject: string;
 	};
-	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "size_limit_reached" | "size_limit_too_small" | "secrets_unreadable" | "address_missing" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unsaved" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_list_missing" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
+	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "size_limit_reached" | "size_limit_too_small" | "unsent_removed" | "secrets_unreadable" | "address_missing" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unsaved" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "stream_unsent" | "relay_lost_events" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_list_missing" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
 	type PublicKey = string;
 	type PublishState = "sending" | "away" | "idle" | "slower" | "paused" | "waiting";
 	type PublishStatus = {
@@ -909,6 +918,7 @@ declare namespace Reply {
 	};
 	type StreamState = "running" | "paused" | "waiting";
 	type StreamVerdict = {
+		is_unknown: boolean;
 		name: string;
 		not_sent: string | null;
 		pending_since: number | null;
@@ -925,6 +935,7 @@ declare namespace Reply {
 		cut_seconds: number;
 		here: number;
 		known: number;
+		left_out: LeftOut;
 		missing_here: number;
 		missing_there: number;
 		not_taken: number;

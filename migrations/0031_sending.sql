@@ -46,5 +46,6 @@ CREATE TABLE removed_unsent (
 
 -- The log position up to which another member has the topic's events. NULL if there never was one.
 ALTER TABLE topics ADD COLUMN confirmed INTEGER;
+UPDATE topics SET confirmed = (SELECT value FROM state WHERE name = 'head') WHERE name IN (SELECT topic FROM peers);
 
 CREATE INDEX joins_by_event ON joins (event);

@@ -109,8 +109,8 @@ impl Ingest {
     }
 
     /// See [`EventWriter::record_confirmed`].
-    pub fn record_confirmed(&self, topic: &TopicName, seq: crate::Seq) {
-        self.writer.record_confirmed(topic.clone(), seq);
+    pub fn record_confirmed(&self, topic: &TopicName, seq: crate::Seq, since: u64) {
+        self.writer.record_confirmed(topic.clone(), seq, since);
     }
 
     pub const fn budgets(&self) -> &Budgets {

@@ -235,9 +235,10 @@ pub trait EventWriter: Send + Sync + 'static {
     /// blocks.
     fn record_rejected(&self, id: EventId, plugin: String);
 
-    /// Records that another member has the events of a topic up to this log position. Never blocks.
-    fn record_confirmed(&self, topic: TopicName, seq: Seq) {
-        let _ = (topic, seq);
+    /// Records that another member has the events of a topic up to this log position, if they were created since this
+    /// Unix time. Never blocks.
+    fn record_confirmed(&self, topic: TopicName, seq: Seq, since: u64) {
+        let _ = (topic, seq, since);
     }
 }
 

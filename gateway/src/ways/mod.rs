@@ -103,6 +103,8 @@ pub struct OwedEvent {
 #[derive(Default)]
 pub struct Owed {
     pub events: Vec<OwedEvent>,
+    /// The events that streams no longer try to send, until the operator retries or dismisses them.
+    pub undecided: Vec<EventId>,
     /// The topics whose events stay here for now, each with the reason.
     pub obstacles: Vec<(TopicName, String)>,
     /// The search has stopped at a limit, so more may be owed.
@@ -112,7 +114,8 @@ pub struct Owed {
 impl Owed {
     fn merged(parts: Vec<Self>) -> Self {
         let mut all = Self::default();
-        for Self { events, obstacles, is_partial } in parts {
+        for Self { events, undecided, obstacles, is_partial } in parts {
+            all.undecided.extend(undecided);
             all.events.extend(events);
             all.obstacles.extend(obstacles);
             all.is_partial |= is_partial;

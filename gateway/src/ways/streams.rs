@@ -12,7 +12,7 @@ use crate::{
     pipeline::{
         StoreError,
         origin::is_from_relay,
-        sending::{Exclusion, Standing},
+        sending::{DropState, Exclusion, Standing},
     },
     protocol::normal_url,
     store::owners::{
@@ -135,6 +135,9 @@ impl Way for StreamRelays<'_> {
                     events.extend(pages.next().await?);
                 }
 
+                owed.undecided.extend(
+                    saved.store.dropped_ids(selection.relay.clone(), DropState::Open).await?,
+                );
                 owed.is_partial |= !pages.is_done();
                 owed.events.extend(events.iter().map(|OwedEntry { event, .. }| OwedEvent {
                     id: event.id,

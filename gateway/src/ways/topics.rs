@@ -14,8 +14,9 @@ use crate::{
     store::owners::deferred_sharing::LocatedEvent,
 };
 
-/// Unconfirmed events of one topic that are examined: as many as fit into one request to a neighbor.
-const MAX_EXAMINED: usize = 100;
+/// Unconfirmed events of one topic that are examined, and how many fit into one request to a neighbor.
+const MAX_EXAMINED: usize = 1_000;
+const IDS_PER_REQUEST: usize = 100;
 
 const UNCONFIRMED: &str =
     "no other member is known to have these events; they get them when they connect";
@@ -92,10 +93,16 @@ impl Topics<'_> {
         let pause = routing.private.pause(&name);
 
         // The members of a paused topic must not learn of new ids.
-        if !unconfirmed.is_empty() && pause.is_none() {
+        if pause.is_none() {
             let ids = Vec::from_iter(unconfirmed.iter().map(|(id, _)| *id));
-            let answers = gossip.neighbors_with(&name, &ids).await;
-            unconfirmed.retain(|(id, _)| answers.iter().flatten().all(|found| !found.contains(id)));
+            for ids in ids.chunks(IDS_PER_REQUEST) {
+                let answers = gossip.neighbors_with(&name, ids).await;
+                if answers.iter().all(Option::is_none) {
+                    break;
+                }
+                unconfirmed
+                    .retain(|(id, _)| answers.iter().flatten().all(|found| !found.contains(id)));
+            }
         }
 
         let mut owed = Owed::default();
@@ -104,7 +111,7 @@ impl Topics<'_> {
                 owed.events.push(OwedEvent { id, to: Recipient::Topic(name.clone()), since });
             }
         }
-        owed.is_partial = is_cut && !owed.events.is_empty();
+        owed.is_partial = is_cut;
 
         let obstacle = pause.or((!owed.events.is_empty()).then_some(UNCONFIRMED));
         owed.obstacles.extend(obstacle.map(|reason| (name, reason.to_owned())));

@@ -132,9 +132,9 @@ impl EventWriter for Store {
         }
     }
 
-    fn record_confirmed(&self, topic: TopicName, seq: Seq) {
+    fn record_confirmed(&self, topic: TopicName, seq: Seq, since: u64) {
         if !self.failing.is_disk_full() {
-            self.confirm_topic(topic, seq);
+            self.confirm_topic(topic, seq, since);
         }
     }
 

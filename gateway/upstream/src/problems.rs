@@ -3,6 +3,8 @@
 //! The operator has chosen the relays of a bridge, so each one counts. Those of a stream that follows keys come
 //! from other people's lists, where dead and refusing ones are normal: they count only if none works.
 
+use std::collections::BTreeSet;
+
 use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     StoreError,
@@ -21,6 +23,7 @@ use crate::{
 const MAX_LAG_S: u64 = 600;
 /// With fewer refused events, the relay may object to just these.
 const MIN_REFUSED_EVENTS: u64 = 3;
+const MAX_REASONS: usize = 3;
 
 impl ProblemSource for Streams {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
@@ -85,7 +88,8 @@ fn unsent(config: &UpstreamConfig, all: &[DropSummary], cause: DropCause) -> Opt
 
     let count = own.iter().map(|summary| summary.events).sum();
     let events = pluralize(count, "event", "events");
-    let relays = match own.len() as u64 - 1 {
+    let urls = BTreeSet::from_iter(own.iter().map(|summary| &summary.oldest.url));
+    let relays = match urls.len() as u64 - 1 {
         0 => oldest.url.to_string(),
         others => {
             format!("{} and {}", oldest.url, pluralize(others, "other relay", "other relays"))
@@ -101,10 +105,7 @@ fn unsent(config: &UpstreamConfig, all: &[DropSummary], cause: DropCause) -> Opt
     } else {
         (
             ProblemCode::StreamUnsent,
-            format!(
-                "the stream {name} has not delivered {events} to {relays}; the first: {}",
-                oldest.reason
-            ),
+            format!("the stream {name} has not delivered {events} to {relays}: {}", reasons(&own)),
         )
     };
     if count >= MAX_DROPPED as u64 {
@@ -114,6 +115,17 @@ fn unsent(config: &UpstreamConfig, all: &[DropSummary], cause: DropCause) -> Opt
     let remedy = "`upstream show` lists them; give them up with `problem dismiss`, or send them";
     let retry = format!("problem retry {} {}", code.name(), argument(name));
     Some(Problem::new(code, name, effect).since(oldest.at).dismissible().remedy(remedy, retry))
+}
+
+/// The most frequent reasons with their counts, because a retry sends the events of all.
+fn reasons(summaries: &[&DropSummary]) -> String {
+    let named = summaries.iter().take(MAX_REASONS);
+    let mut parts =
+        Vec::from_iter(named.map(|one| format!("{} ({})", one.oldest.reason, one.events)));
+    if summaries.len() > MAX_REASONS {
+        parts.push("other reasons".to_owned());
+    }
+    parts.join("; ")
 }
 
 fn of_stream(report: &StreamReport, relays: &Relays) -> Vec<Problem> {

@@ -19,8 +19,9 @@ use crate::GATEWAY;
 /// format 21 an event that waits for the job of a removed plugin, format 22 a file in `den`, format 23 the
 /// limit of a relay, format 24 a downtime, format 25 an unconfirmed owner, format 26 a relay's latest posts and a
 /// lifted ban, format 27 an event of a stream that a job has refused, format 28 a second claim to the file,
-/// format 29 notes whose tags are only partly in the index, and format 30 an expired version.
-const FORMATS: RangeInclusive<u8> = 12..=30;
+/// format 29 notes whose tags are only partly in the index, format 30 an expired version, and format 31 an
+/// imported note that is kept back.
+const FORMATS: RangeInclusive<u8> = 12..=31;
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const FILE: &str = "/8f259a8c625819118e90e9ed098cf46359c2d7289bf28d19788e9f9939f61ea3";
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
@@ -111,6 +112,8 @@ async fn data_of_earlier_releases_opens_completely() {
         let older = events::event(&seller, 30_402, "for sale", &[&["d", "chair"]], 1_700_000_000);
         let (_, answer) = client.publish(&older).await;
         assert_eq!(usize::from(answer.starts_with("replaced: ")), since(30), "{answer}");
+        let kept = gateway.command(&["upstream", "release", "--import", "--json"]).await.json();
+        assert_eq!(kept["released"], since(31));
         if format == 21 {
             let is_released = async || exported(&gateway, "content").await.take("waits for a job");
             poll_until("the waiting event is released", REPLY_TIMEOUT, is_released).await;

@@ -42,9 +42,10 @@ impl SyncContext {
     }
 
     /// Records that this reconciliation with a neighbor is complete, so that the topic no longer owes those events.
-    pub(super) fn confirm(&self, topic_sync: &TopicSyncState, offered: Option<Seq>) {
+    pub(super) fn confirm(&self, topic_sync: &TopicSyncState, offered: Option<Seq>, deep: bool) {
         if let Some(seq) = offered {
-            self.start.ingest.record_confirmed(topic_sync.topic(), seq);
+            let since = if deep { 0 } else { unix_now().saturating_sub(OLD_S) };
+            self.start.ingest.record_confirmed(topic_sync.topic(), seq, since);
         }
     }
 }
@@ -160,7 +161,7 @@ impl TopicSync {
         let _busy = self.topic_sync.state.busy(Activity::Sync);
         let offered = self.sync_context.offered_position(&self.topic_sync);
         let report = self.sync_context.initiate(&self.topic_sync, peer, deep).await?;
-        self.sync_context.confirm(&self.topic_sync, offered);
+        self.sync_context.confirm(&self.topic_sync, offered, deep);
         Ok(report)
     }
 

@@ -137,7 +137,7 @@ impl SyncContext {
                     );
                 }
                 if is_neighbor {
-                    self.confirm(&topic_sync, offered);
+                    self.confirm(&topic_sync, offered, deep);
                 }
                 let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, deep));
                 Ok(())

@@ -91,9 +91,13 @@ impl PublishSelection {
 
         // Where both have a reason against it, the operator is helped more by the present one.
         let at_present = self.apply(&self.settings, entry, now);
-        let when_written = self
-            .settings_when_written(entry, now)
-            .and_then(|settings| self.apply(settings, entry, now).or(Err(Exclusion::BeforeChange)));
+        let when_written = self.settings_when_written(entry, now).and_then(|candidates| {
+            let chosen = candidates
+                .into_iter()
+                .flatten()
+                .filter_map(|settings| self.apply(settings, entry, now).ok());
+            chosen.min_by_key(|chosen| chosen.only_as_context).ok_or(Exclusion::BeforeChange)
+        });
         let chosen = match when_written {
             Ok(chosen) => chosen,
             Err(exclusion) => return at_present.and(Err(exclusion)),
@@ -114,12 +118,12 @@ impl PublishSelection {
         Ok(Chosen { objection, ..chosen })
     }
 
-    /// The settings that the stream had when the event was written.
+    /// The settings that the stream had when the event was written, and those for which it is history.
     fn settings_when_written(
         &self,
         entry: &LogEntry,
         now: u64,
-    ) -> Result<&SendSettings, Exclusion> {
+    ) -> Result<[Option<&SendSettings>; 2], Exclusion> {
         if entry.seq > self.last_position() {
             return Err(Exclusion::OnlyReceives);
         }
@@ -140,19 +144,22 @@ impl PublishSelection {
         let written_in = self.periods[..=stored_in].iter().rposition(has_begun).unwrap_or(0);
         let Some(settings) = self.settings_in(written_in) else {
             let is_request = kinds::is_request(entry.event.kind);
-            return if is_request { Ok(&self.settings) } else { Err(Exclusion::OnlyReceivedThen) };
+            return if is_request {
+                Ok([Some(&self.settings), None])
+            } else {
+                Err(Exclusion::OnlyReceivedThen)
+            };
         };
 
         // History is selected by the settings with which the stream gets to it.
-        let reached_in = if stored_at(entry) > self.cursor.start.seq {
-            stored_in
-        } else {
-            self.cursor.first_period
-        };
+        let reached_in = stored_in.max(self.cursor.first_period);
         let is_history = |later: &&SendSettings| {
             self.sends_old_fetched || later.history_s > 0 && created_at >= self.cursor.since
         };
-        Ok(self.settings_in(reached_in).filter(is_history).unwrap_or(settings))
+        Ok(match self.settings_in(reached_in).filter(is_history) {
+            Some(later) if self.is_before_start(entry) => [None, Some(later)],
+            later => [Some(settings), later],
+        })
     }
 
     fn settings_in(&self, period: usize) -> Option<&SendSettings> {
@@ -187,10 +194,16 @@ impl PublishSelection {
     }
 
     fn is_in_doubt(&self, entry: &LogEntry) -> bool {
-        let Some(Doubt { after, until }) = self.doubt else { return false };
-        let is_from_then = entry.seq <= until.seq
-            || is_fetched(&entry.origin) && entry.event.created_at < until.time;
-        is_from_then && entry.seq > after && self.cursor.start.seq <= until.seq
+        let Some(Doubt { own_after, until }) = self.doubt else { return false };
+        let is_from_then = if is_fetched(&entry.origin) {
+            entry.seq <= until.seq || entry.event.created_at < until.time
+        } else {
+            entry.seq <= until.seq && entry.seq > own_after
+        };
+
+        // A relay that was added later gets its history by the operator's word. A new address keeps the time.
+        let start = self.cursor.start;
+        is_from_then && (start.seq <= until.seq || start.time <= until.time)
     }
 
     /// Applies settings to an entry, whatever its time.

@@ -48,7 +48,7 @@ pub enum DropState {
     Dismissed,
 }
 
-/// The open dropped events of one relay and cause.
+/// The open dropped events of one relay, cause and reason.
 #[derive(Debug, Clone)]
 pub struct DropSummary {
     pub stream: Arc<str>,
@@ -143,6 +143,7 @@ pub trait SendStore: Send + Sync + 'static {
         state: DropState,
     ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>>;
 
+    /// The largest first.
     fn drop_summaries(&self) -> BoxFuture<'_, Result<Vec<DropSummary>, StoreError>>;
 
     /// Gives the open dropped events of a stream and cause another state.

@@ -65,8 +65,8 @@ pub struct PublishCursor {
 /// A time of which a restore or a repair has lost the bans and other decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Doubt {
-    /// The log up to here is not in doubt.
-    pub after: Seq,
+    /// What clients and imports have put in up to this log position is not in doubt.
+    pub own_after: Seq,
     pub until: Moment,
 }
 
@@ -108,6 +108,10 @@ impl SendingStream {
     fn adopt(&mut self, urls: &[Arc<str>], settings: &SendSettings, sends: bool) {
         let mut known = Vec::from_iter(self.cursors.iter().filter(|(url, _)| urls.contains(url)));
         if known.is_empty() {
+            // Nothing says that a removed stream had more in common with this one than its name.
+            if self.record.is_removed {
+                return;
+            }
             known.extend(self.cursors.iter().max_by_key(|(_, cursor)| cursor.saved_at));
         }
 
@@ -151,6 +155,22 @@ impl SendingStream {
             if self.cursors.contains_key(url) {
                 continue;
             }
+
+            // A repair has lost its cursor, so anything since the first period may be owed.
+            if former.contains(url) {
+                let start = self.record.periods[0].start;
+                let since = start.time.saturating_sub(history_s);
+                let cursor = PublishCursor {
+                    seq: fresh.seq.min(start.seq),
+                    start,
+                    since,
+                    first_period: 0,
+                    ..fresh
+                };
+                self.cursors.insert(url.clone(), cursor);
+                continue;
+            }
+
             let cursor = match replaced.next().and_then(|old| self.cursors.get(old)) {
                 None => fresh,
                 Some(old) if history_s == 0 => PublishCursor { known_after: old.seq, ..*old },

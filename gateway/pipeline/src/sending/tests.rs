@@ -145,6 +145,34 @@ fn a_replaced_address_goes_on_and_an_added_relay_begins_anew() {
     bridge.cursors.get_mut("wss://a").unwrap().seq = 14;
     change(&mut bridge, 20, &["wss://b", "wss://c"], Some(SendSettings::default()));
     assert_eq!(["wss://b", "wss://c"].map(|url| bridge.cursors[url].seq), [14, 20]);
+
+    // With history, the new address gets that by the new filter.
+    change(
+        &mut bridge,
+        30,
+        &["wss://d"],
+        Some(SendSettings { history_s: u64::MAX, ..of_kinds(&[7]) }),
+    );
+    check(
+        &bridge,
+        &[
+            (CLIENT, 7, 5, 500, SENT),
+            (CLIENT, 1, 12, 1_200, Err(Unmatched)),
+            (CLIENT, 1, 15, 1_500, STOPPED),
+        ],
+    );
+}
+
+#[test]
+fn the_name_of_a_stream_that_an_earlier_release_has_removed_is_free() {
+    let mut old = SendingStream::default();
+    old.cursors.insert("wss://old".into(), PublishCursor::default());
+    old.record.is_removed = true;
+    change(&mut old, 30, &["wss://a"], Some(SendSettings::default()));
+    check(
+        &old,
+        &[(CLIENT, 1, 20, 2_000, Err(BeforeStart)), (MEMBER, 1, 40, 2_000, Err(BeforeStart))],
+    );
 }
 
 #[test]
@@ -169,11 +197,12 @@ fn a_stream_of_an_earlier_release_keeps_its_rule_for_fetched_events() {
 
 #[test]
 fn what_is_fetched_of_a_time_in_doubt_is_stopped() {
-    let doubt = Some(Doubt { after: 20, until: Moment { seq: 20, time: 3_000 } });
+    let doubt = Some(Doubt { own_after: 20, until: Moment { seq: 20, time: 3_000 } });
     check(
         &SendingStream { doubt, ..stream([Some(SendSettings::default())]) },
         &[
-            (MEMBER, 1, 20, 1_500, SENT),
+            (CLIENT, 1, 20, 1_500, SENT),
+            (MEMBER, 1, 20, 1_500, STOPPED),
             (MEMBER, 1, 21, 2_999, STOPPED),
             (MEMBER, 5, 21, 2_999, SENT),
             (CLIENT, 1, 21, 2_999, SENT),

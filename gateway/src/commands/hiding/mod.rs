@@ -16,7 +16,7 @@ use crate::{
     page::Role,
     pipeline::{Audience, Placement, hiding},
     protocol::{Event, EventId, PublicKey, TopicName},
-    store::HiddenEvent,
+    store::{HiddenEvent, Release},
     tasks,
 };
 
@@ -142,6 +142,8 @@ impl Command for Unhide {
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
         let (id, store) = (event_id(&self.id)?, gateway.store.clone());
         let was_hidden = tasks::blocking(move || store.unhide_event(id)).await??;
+        let was_kept_back = gateway.store.release(Release::Event(id)).await? > 0;
+        let was_hidden = was_hidden || was_kept_back;
         let not_stored = gateway.store.placed_event(id).await?.is_none();
         if !was_hidden && not_stored {
             return Err(CommandError::unknown(format!("{id} is not stored")));

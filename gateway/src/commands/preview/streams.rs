@@ -144,7 +144,7 @@ impl Irreversible for UpstreamEdit {
             return Ok(Preview::of(fetching)
                 .note_if(
                     old.direction.is_up(),
-                    "it never sends what is written while it only receives",
+                    "what is written while it only receives is not sent later",
                 )
                 .note_if(owed.all().count > 0, waiting));
         }

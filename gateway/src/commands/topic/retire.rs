@@ -116,6 +116,7 @@ impl Command for CanRetire {
         let owners = &gateway.running()?.owners;
         let mut waiting = BTreeSet::from_iter(owners.holds(None).await?.iter().map(|wait| wait.id));
         let owed = owners.ways().owed().await?;
+        waiting.extend(owed.undecided);
         for event in owed.events {
             if !matches!(&event.to, Recipient::Topic(name) | Recipient::Mail(name) if gateway.private.contains(name))
             {
@@ -165,7 +166,9 @@ impl Command for CanRetire {
         if reply.waiting_events > 0 || reply.more_may_wait {
             let at_least = if reply.more_may_wait { "at least " } else { "" };
             let events = pluralize(reply.waiting_events, "event waits", "events wait");
-            lines.push(format!("{at_least}{events} here; see `nostr-gateway waiting`"));
+            lines.push(format!(
+                "{at_least}{events} here; see `nostr-gateway waiting` and `problem list`"
+            ));
         }
         lines.extend(lost_files::warning(reply.lost_files));
         if reply.unposted_files > 0 {

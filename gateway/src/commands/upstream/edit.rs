@@ -30,7 +30,7 @@ pub struct UpstreamEdit {
     #[arg(long = "url", value_name = "URL", value_parser = arguments::RELAY, group = "change")]
     #[serde(default)]
     urls: Vec<String>,
-    /// down (from the relay), up (to it) or both. What is written while it is down is never sent
+    /// down (from the relay), up (to it) or both. When it first sends, it also sends its history
     #[arg(long, value_parser = direction, group = "change")]
     direction: Option<Direction>,
     /// How much of the past to fetch, and to send to a new relay: all, none, or like 30d or 6mo

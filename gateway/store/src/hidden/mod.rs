@@ -30,6 +30,12 @@ pub(crate) fn any(connection: &Connection) -> rusqlite::Result<bool> {
     connection.prepare_cached("SELECT 1 FROM hidden")?.exists([])
 }
 
+/// How many events a plugin hides.
+pub(crate) fn count_of_plugin(connection: &Connection, plugin: &str) -> rusqlite::Result<u64> {
+    let sql = "SELECT count(DISTINCT event) FROM hidden WHERE plugin = ?1";
+    connection.query_row(sql, [plugin], |row| row.get(0).map(i64::cast_unsigned))
+}
+
 /// Whether the event with this `created_at` and row is hidden from a query in one topic, or in all.
 pub(crate) fn is_hidden(
     connection: &Connection,

@@ -4,7 +4,7 @@ use nostr_gateway_pipeline::{Audience, Placement, Seq, StoreError, hiding::Hide}
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::params;
 
-use crate::{Store, audience, event_rows, sending::kept_back};
+use crate::{Store, audience, event_rows};
 
 /// Selects by topic and plugin, each of which may be null. What is hidden everywhere is also hidden in its topics.
 const MATCHING: &str = "FROM hidden WHERE (?2 IS NULL OR plugin = ?2) \
@@ -78,7 +78,6 @@ impl Store {
         let removed = self.write_hidden(move |connection, changed| {
             let mut ended =
                 connection.execute("DELETE FROM hidden_ids WHERE id = ?1", [id.0])? as u64;
-            ended += kept_back::end(connection, changed, "item = ?1", [id.0])? as u64;
             if let Some(row) = event_rows::row_of(connection, &id)? {
                 connection.execute(
                     "INSERT OR IGNORE INTO unhidden \

@@ -1,7 +1,10 @@
 //! Enforces the budgets. Evicts from the largest topic first, and within it from the largest account: a
 //! neighbor or a web page. The pool of known authors evicts from the largest authors.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, HashMap, HashSet},
+};
 
 use nostr_gateway_pipeline::{
     StoreError,
@@ -39,9 +42,9 @@ const PROFILE_SHARE: u64 = 4;
 const OLDEST: &str = "SELECT row, cost, created_at, CASE WHEN kind = 0 THEN EXISTS ( \
         SELECT 1 FROM events AS other INDEXED BY events_by_author \
         WHERE author = events.author AND kind NOT IN (0, 10002)) ELSE 0 END \
-    FROM events INDEXED BY events_by_account WHERE account = ?1 ORDER BY row";
+    FROM events INDEXED BY events_by_account WHERE account = ?1 AND row > ?2 ORDER BY row";
 const NEWEST: &str = "SELECT row, cost, created_at, 0 FROM events INDEXED BY events_by_account \
-    WHERE account = ?1 ORDER BY row DESC";
+    WHERE account = ?1 AND row > ?2 ORDER BY row DESC";
 
 impl Maintenance {
     pub(super) fn keep_budgets(&self) -> Result<(), StoreError> {
@@ -208,9 +211,9 @@ pub(super) fn evict_by_arrival(
 ) -> Result<u64, StoreError> {
     let (step, mut removed) = (over.div_ceil(8), 0);
     let lists = used_lists::rows(maintenance, |_| true)?;
-    // The spared profiles, and their size in each account.
+    // For each account: the row up to which only spared profiles are left, and the size of all spared ones.
+    let mut spared: HashMap<i64, (i64, u64)> = HashMap::new();
     let mut spared_rows = HashSet::new();
-    let mut spared_bytes: HashMap<i64, u64> = HashMap::new();
     while over > 0 && !maintenance.is_stopped() {
         let mut topics: HashMap<_, u64> = HashMap::new();
         for used in &accounts {
@@ -223,13 +226,16 @@ pub(super) fn evict_by_arrival(
         let sql = if used.account.pool == Pool::Messages { NEWEST } else { OLDEST };
         let (mut rows, mut freed, mut newest) = (Vec::new(), 0, 0);
         let mut select = maintenance.database.prepare_cached(sql)?;
-        let spared = spared_bytes.entry(used.id).or_default();
+        let (after, spared) = spared.entry(used.id).or_default();
         let candidates =
-            select.query_map([used.id], |row| <(i64, u32, i64, bool)>::try_from(row))?;
-        for found in owed_last(
-            candidates,
-            |found| matches!(found, Ok((row, ..)) if maintenance.is_owed(*row)),
-        ) {
+            select.query_map([used.id, *after], |row| <(i64, u32, i64, bool)>::try_from(row))?;
+        let has_passed_owed = Cell::new(false);
+        let is_owed = |found: &rusqlite::Result<_>| {
+            let is_owed = matches!(found, Ok((row, _, _, _)) if maintenance.is_owed(*row));
+            has_passed_owed.set(has_passed_owed.get() || is_owed);
+            is_owed
+        };
+        for found in owed_last(candidates, is_owed) {
             let (row, cost, created_at, is_in_use) = found?;
             if lists.contains(&row) || spared_rows.contains(&row) {
                 continue;
@@ -237,6 +243,9 @@ pub(super) fn evict_by_arrival(
             if is_in_use
                 && *spared + u64::from(cost) <= used.bytes.saturating_sub(over) / PROFILE_SHARE
             {
+                if !has_passed_owed.get() {
+                    *after = row;
+                }
                 spared_rows.insert(row);
                 *spared += u64::from(cost);
                 continue;

@@ -2,17 +2,21 @@
 
 use std::{
     cell::{OnceCell, RefCell},
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
 };
 
-use nostr_gateway_pipeline::sending::LiveProgress;
+use nostr_gateway_pipeline::{budget::Class, sending::LiveProgress};
 use rusqlite::Connection;
 
+use super::{
+    rule::{Found, Rule},
+    selection::Evictor,
+};
 use crate::sending::owed::{OwedEvents, OwedTo};
 
 /// A step that has passed over this many owed events looks no further for others. Otherwise a relay that is away for
 /// long would make each step read all that waits for it.
-pub(super) const MAX_PASSED: usize = 20_000;
+const MAX_PASSED: usize = 20_000;
 
 /// What is owed, for one round of maintenance. Limits must work whatever else fails, so an event that cannot be looked
 /// up is not owed.
@@ -61,7 +65,7 @@ pub(super) fn owed_last<T>(
     is_owed: impl Fn(&T) -> bool,
 ) -> impl Iterator<Item = T> {
     let mut candidates = candidates.fuse();
-    let mut passed = std::collections::VecDeque::new();
+    let mut passed = VecDeque::new();
     std::iter::from_fn(move || {
         while passed.len() < MAX_PASSED
             && let Some(candidate) = candidates.next()
@@ -73,4 +77,61 @@ pub(super) fn owed_last<T>(
         }
         passed.pop_front()
     })
+}
+
+/// Finds the oldest events of a class from a Unix time on that are not owed. Only if there are none, it finds the owed
+/// ones, and those that earlier steps have left behind that time.
+pub(super) fn oldest(
+    evictor: &impl Evictor,
+    rule: &Rule,
+    class: Class,
+    from: i64,
+    max: usize,
+    skips: impl Fn(i64) -> bool,
+) -> rusqlite::Result<Vec<Found>> {
+    let left_since = &rule.left_behind[class as usize];
+    let mut found = search(evictor, rule, from, max, &skips)?;
+    if found.others.is_empty()
+        && let Some(earlier) = left_since.take()
+        && earlier < from
+    {
+        found = search(evictor, rule, earlier, max, &skips)?;
+        left_since.set(found.others.first().map(|(created_at, _)| *created_at));
+    }
+
+    let oldest_owed = found.owed.first().map(|(created_at, _)| *created_at);
+    left_since.set(left_since.get().into_iter().chain(oldest_owed).min());
+    found.owed.truncate(max);
+    Ok(if found.others.is_empty() { found.owed } else { found.others })
+}
+
+/// Both oldest first.
+struct Candidates {
+    owed: Vec<Found>,
+    others: Vec<Found>,
+}
+
+fn search(
+    evictor: &impl Evictor,
+    rule: &Rule,
+    from: i64,
+    max: usize,
+    skips: impl Fn(i64) -> bool,
+) -> rusqlite::Result<Candidates> {
+    let mut owed = Vec::new();
+    let mut others =
+        rule.oldest(evictor.database(), from..i64::MAX, max, |(created_at, row)| {
+            if skips(row) {
+                return true;
+            }
+            let is_passed = owed.len() < MAX_PASSED && evictor.is_owed(row);
+            if is_passed {
+                owed.push((created_at, row));
+            }
+            is_passed
+        })?;
+
+    owed.extend(others.extract_if(.., |(_, row)| evictor.is_owed(*row)));
+    owed.sort_unstable();
+    Ok(Candidates { owed, others })
 }

@@ -1,6 +1,7 @@
 //! A retention rule: limits on age, number and size, for some or all kinds, in one topic or all.
 
 use std::{
+    cell::Cell,
     ops::Range,
     sync::{Arc, atomic::AtomicU64},
 };
@@ -18,10 +19,12 @@ pub(super) struct Rule {
     pub config: RetentionConfig,
     pub entry: Arc<RetentionCutoff>,
     pub cause: &'static str,
+    /// For each class, the `created_at` of the oldest owed event that its cutoff may have passed.
+    pub left_behind: [Cell<Option<i64>>; 4],
 }
 
 /// `created_at` and row of an event to be removed.
-type Found = (i64, i64);
+pub(super) type Found = (i64, i64);
 
 impl Rule {
     pub fn new(config: RetentionConfig) -> Self {
@@ -37,7 +40,7 @@ impl Rule {
             removed_before: AtomicU64::new(0),
             lower_classes: Default::default(),
         });
-        Self { config, entry, cause }
+        Self { config, entry, cause, left_behind: Default::default() }
     }
 
     /// The part of the rule that is checked for new events.

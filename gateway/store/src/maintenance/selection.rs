@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeSet,
-    ops::Range,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -17,7 +16,7 @@ use rusqlite::{Connection, OptionalExtension};
 use super::{
     excess_messages,
     hidden_first::HiddenPass,
-    owed_last::MAX_PASSED,
+    owed_last,
     rule::{Rule, leaves_room},
     spared::SparedEvents,
     stored_class::{self, CLASSES},
@@ -173,7 +172,7 @@ pub(super) fn remove_oldest(
     let by_time = before != u64::MAX;
     let before = i64::try_from(before).unwrap_or(i64::MAX);
     let latest_cutoff = evictor.now().saturating_sub(if is_lower { CUTOFF_MARGIN_S } else { 0 });
-    // Starts at the cutoff of this class, because only events of higher classes are left before it.
+    // Starts at the cutoff of this class, because only owed events and those of higher classes are left before it.
     let mut from = if is_lower { cutoff.load(Ordering::Acquire).cast_signed() } else { i64::MIN };
     while removed.events < max.events && removed.bytes < max.bytes && !evictor.is_stopped() {
         if owners != evictor.owners() {
@@ -185,13 +184,10 @@ pub(super) fn remove_oldest(
             spared_events.contains(row) || evictor.is_evicted(row) || is_lower && is_higher(row)
         };
         let chunk = left.min(evictor.chunk());
-        let Step { events, spared_since } = if by_time {
-            Step {
-                events: rule.oldest(database, from..before, chunk, |(_, row)| skips(row))?,
-                spared_since: i64::MAX,
-            }
+        let events = if by_time {
+            rule.oldest(database, from..before, chunk, |(_, row)| skips(row))?
         } else {
-            oldest_unless_owed(evictor, rule, from..before, chunk, skips)?
+            owed_last::oldest(evictor, rule, class, from, chunk, skips)?
         };
 
         let mut rows = Vec::new();
@@ -203,7 +199,7 @@ pub(super) fn remove_oldest(
             if max.bytes != Total::ALL.bytes {
                 removed.bytes += size(database, row)?;
             }
-            newest = created_at.min(spared_since);
+            newest = created_at;
             rows.push(row);
         }
         let found = rows.len();
@@ -218,7 +214,7 @@ pub(super) fn remove_oldest(
             cutoff.fetch_max(newest.cast_unsigned().min(latest_cutoff), Ordering::AcqRel);
         }
         if is_lower {
-            from = newest;
+            from = from.max(newest);
         }
         evictor.evict(rows, rule.cause)?;
         removed.events += found as u64;
@@ -227,46 +223,6 @@ pub(super) fn remove_oldest(
         }
     }
     Ok(removed)
-}
-
-/// The events that one step removes.
-struct Step {
-    /// With their `created_at`, oldest first.
-    events: Vec<(i64, i64)>,
-    /// The `created_at` of the oldest owed event that it has passed over. The cutoff must not pass that.
-    spared_since: i64,
-}
-
-/// Finds the oldest events that are not owed. Only if there are none, it finds the owed ones.
-fn oldest_unless_owed(
-    evictor: &impl Evictor,
-    rule: &Rule,
-    times: Range<i64>,
-    max: usize,
-    skips: impl Fn(i64) -> bool,
-) -> rusqlite::Result<Step> {
-    let mut passed = Vec::new();
-    let mut events = rule.oldest(evictor.database(), times, max, |(created_at, row)| {
-        if skips(row) {
-            return true;
-        }
-        let is_passed = passed.len() < MAX_PASSED && evictor.is_owed(row);
-        if is_passed {
-            passed.push((created_at, row));
-        }
-        is_passed
-    })?;
-    passed.extend(events.extract_if(.., |(_, row)| evictor.is_owed(*row)));
-    passed.sort_unstable();
-
-    if events.is_empty() {
-        passed.truncate(max);
-        return Ok(Step { events: passed, spared_since: i64::MAX });
-    }
-    Ok(Step {
-        events,
-        spared_since: passed.first().map_or(i64::MAX, |(created_at, _)| *created_at),
-    })
 }
 
 pub(super) fn spared(evictor: &impl Evictor, rule: &Rule) -> rusqlite::Result<SparedEvents> {

@@ -28,6 +28,9 @@ pub(super) const JOINS: &str = "SELECT seq, event, topics.name, origins.name, au
 pub(super) const JOINED_BEFORE: &str = "SELECT name FROM joins JOIN topics USING (topic) \
          WHERE seq > ?1 AND seq < ?2 AND event = ?1 ORDER BY seq";
 
+/// The positions of an event's log entries after one.
+pub(super) const POSITIONS: &str =
+    "SELECT ?1 WHERE ?1 > ?2 UNION ALL SELECT seq FROM joins WHERE event = ?1 AND seq > ?2";
 pub(crate) const TEXT: &str = "SELECT json FROM events WHERE row = ?1";
 
 /// Prefix of the saved origin in the log entry with which a local event becomes public.
@@ -78,11 +81,10 @@ pub(crate) fn entries_of(
     row: i64,
     after: Seq,
 ) -> Result<Vec<LogEntry>, StoreError> {
-    let sql =
-        "SELECT ?1 WHERE ?1 > ?2 UNION ALL SELECT seq FROM joins WHERE event = ?1 AND seq > ?2";
     let mut entries = Vec::new();
-    for seq in
-        connection.prepare_cached(sql)?.query_map([row, after.cast_signed()], |row| row.get(0))?
+    for seq in connection
+        .prepare_cached(POSITIONS)?
+        .query_map([row, after.cast_signed()], |row| row.get(0))?
     {
         entries.extend(log_at(connection, i64::cast_unsigned(seq?))?);
     }

@@ -18,7 +18,7 @@ use crate::{
 
 /// Finds a row if streams have sent, and a table is damaged that says what they must not send.
 const SENDING_IN_DOUBT: &str = "SELECT 1 FROM repair_damaged WHERE name IN \
-    ('moderation', 'hidden', 'hidden_ids', 'kept_back', 'gone', 'joins', 'origins', 'upstream_records') \
+    ('moderation', 'hidden', 'hidden_ids', 'kept_back', 'gone', 'joins', 'origins', 'upstream_records', 'upstream_up') \
     AND EXISTS (SELECT 1 FROM upstream_up UNION ALL SELECT 1 FROM upstream_records)";
 
 /// What the new database holds.

@@ -92,12 +92,23 @@ impl Aside {
     }
 
     fn add_owed_rows(&self, rows: &mut BTreeSet<i64>) -> Result<(), StoreError> {
+        // An earlier format has only the cursors of streams, so all that one has not passed may be owed.
+        let passed: i64 = if self.0.table_exists(None, "upstream_records")? {
+            i64::MAX
+        } else {
+            self.0.query_row(
+                "SELECT coalesce(min(seq), ?1) FROM upstream_up",
+                [i64::MAX],
+                |row| row.get(0),
+            )?
+        };
+
         let owed = OwedEvents::load(&self.0, &LiveProgress::default())?;
         let sql = "SELECT row FROM events WHERE origin = (SELECT origin FROM origins WHERE name = 'client') \
                    ORDER BY row DESC";
         for row in self.0.prepare(sql)?.query_map([], |row| row.get(0))? {
             let row = row?;
-            if !owed.of_row(&self.0, row)?.is_empty() {
+            if row > passed || !owed.of_row(&self.0, row)?.is_empty() {
                 rows.insert(row);
             }
         }

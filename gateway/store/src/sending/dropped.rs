@@ -117,7 +117,7 @@ pub(super) fn ids(
 pub(super) fn summaries(connection: &Connection) -> rusqlite::Result<Vec<DropSummary>> {
     // With `min`, SQLite takes the other columns from that row.
     let sql = "SELECT *, min(number), count(*) AS events FROM upstream_dropped WHERE state = 'open' \
-               GROUP BY stream, url, cause";
+               GROUP BY stream, url, cause, reason ORDER BY events DESC";
     let summary = |row: &Row<'_>| {
         let events = row.get::<_, i64>("events")?.cast_unsigned();
         Ok(DropSummary { stream: row.get("stream")?, events, oldest: read(row)? })

@@ -9,7 +9,11 @@ use nostr_gateway_pipeline::{
     DiscardReason, StoreError,
     sending::{KeptBack, KeptBackCause},
 };
-use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, embedded::originals, kinds};
+use nostr_gateway_protocol::{
+    Event, EventId, PublicKey, TopicName,
+    embedded::{REPOST_KINDS, originals},
+    kinds,
+};
 use rusqlite::{Connection, Params, Row};
 
 use super::streams;
@@ -208,9 +212,47 @@ fn rows_of(connection: &Connection, item: &[u8; 32]) -> rusqlite::Result<Vec<i64
     connection.prepare_cached(sql)?.query_map([item], |row| row.get(0))?.collect()
 }
 
+/// The rows of the reposts that are kept back.
+fn kept_reposts(connection: &Connection) -> rusqlite::Result<Vec<i64>> {
+    let mut kept = Vec::new();
+    if !connection.prepare("SELECT 1 FROM kept_back WHERE cause NOT NULL")?.exists([])? {
+        return Ok(kept);
+    }
+
+    let mut select = connection.prepare(
+        "SELECT row, json FROM events INDEXED BY events_by_kind WHERE kind IN (?1, ?2, ?3)",
+    )?;
+    let mut rows = select.query(REPOST_KINDS)?;
+    while let Some(row) = rows.next()? {
+        if !of_event(connection, &event_rows::parse(row.get_ref(1)?.as_str()?)?)?.is_empty() {
+            kept.push(row.get(0)?);
+        }
+    }
+    Ok(kept)
+}
+
 impl Store {
     /// Lets the streams send what was kept back. Returns for how many events and authors that has ended.
     pub async fn release(&self, release: Release) -> Result<u64, StoreError> {
+        // A repost is kept back for its original, without a row of its own.
+        let reposts = self
+            .query_on(&self.readers.long, None, |connection, _| Ok(kept_reposts(connection)?))
+            .await?;
+        let released = self.end_in_chunks(release).await?;
+        if released > 0 && !reposts.is_empty() {
+            let logged = self.writes.change(move |_, changed| {
+                changed
+                    .ended_hides
+                    .borrow_mut()
+                    .extend(reposts.iter().map(|row| (*row, String::new())));
+                Ok(0)
+            });
+            logged.await?;
+        }
+        Ok(released)
+    }
+
+    async fn end_in_chunks(&self, release: Release) -> Result<u64, StoreError> {
         let mut released = 0;
         loop {
             let release = release.clone();

@@ -97,6 +97,29 @@ impl OwedEvents {
     }
 }
 
+/// Moves a topic's confirmed position up to `seq`, but not past an own event from before the Unix time `since`.
+fn confirm(
+    connection: &Connection,
+    topic: &TopicName,
+    seq: Seq,
+    since: u64,
+) -> rusqlite::Result<usize> {
+    if since == 0 {
+        let sql = "INSERT INTO topics (name, confirmed) VALUES (?1, ?2) \
+                   ON CONFLICT (name) DO UPDATE SET confirmed = ?2 WHERE coalesce(confirmed < ?2, true)";
+        return connection.execute(sql, (topic.as_str(), seq.cast_signed()));
+    }
+
+    let sql = "WITH own AS (SELECT origin FROM origins WHERE name IN ('client', 'import')) \
+               UPDATE topics SET confirmed = min(?2, \
+                   coalesce((SELECT row - 1 FROM events NOT INDEXED WHERE row > confirmed \
+                       AND events.topic = topics.topic AND created_at < ?3 AND origin IN own ORDER BY row), ?2), \
+                   coalesce((SELECT seq - 1 FROM joins CROSS JOIN events ON row = event WHERE seq > confirmed \
+                       AND joins.topic = topics.topic AND created_at < ?3 AND joins.origin IN own ORDER BY seq), ?2)) \
+               WHERE name = ?1 AND confirmed < ?2";
+    connection.execute(sql, (topic.as_str(), seq.cast_signed(), since.cast_signed()))
+}
+
 fn unconfirmed_topics(connection: &Connection, row: i64) -> rusqlite::Result<Vec<String>> {
     connection.prepare_cached(UNCONFIRMED_TOPICS)?.query_map([row], |row| row.get(0))?.collect()
 }
@@ -136,15 +159,10 @@ fn may_be_context(
 }
 
 impl Store {
-    /// Records that another member has the events of a topic up to this log position. If the writer is busy, the next
-    /// reconciliation does that.
-    pub(crate) fn confirm_topic(&self, topic: TopicName, seq: Seq) {
-        let sql = "INSERT INTO topics (name, confirmed) VALUES (?1, ?2) \
-                   ON CONFLICT (name) DO UPDATE SET confirmed = ?2 WHERE coalesce(confirmed < ?2, true)";
+    /// If the writer is busy, the next reconciliation records it.
+    pub(crate) fn confirm_topic(&self, topic: TopicName, seq: Seq, since: u64) {
         self.writes.try_send(WriteCommand::Run(
-            Box::new(move |connection, _| {
-                Ok(connection.execute(sql, (topic.as_str(), seq.cast_signed()))? as u64)
-            }),
+            Box::new(move |connection, _| Ok(confirm(connection, &topic, seq, since)? as u64)),
             Box::new(drop),
         ));
     }

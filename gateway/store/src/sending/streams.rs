@@ -112,18 +112,18 @@ fn load_doubt(connection: &Connection) -> rusqlite::Result<Option<Doubt>> {
         |name: &str| select.query_row([name], |row| row.get(0).map(i64::cast_unsigned));
     let mut read = || {
         let until = Moment { seq: number("doubt_until")?, time: number("doubt_until_time")? };
-        Ok(Doubt { after: number("doubt_after")?, until })
+        Ok(Doubt { own_after: number("doubt_after")?, until })
     };
     read().optional()
 }
 
-/// Records that the decisions about what was written until now are lost, apart from the log up to `after`.
+/// Records that the decisions about what was written until now are lost. See [`Doubt::own_after`] for `after`.
 pub(crate) fn save_doubt(connection: &Connection, after: Seq) -> rusqlite::Result<usize> {
     // A stream may not have passed an earlier doubt yet.
     let slowest = "SELECT coalesce(min(seq), 0) FROM upstream_up";
     let slowest = connection.query_row(slowest, [], |row| row.get(0).map(i64::cast_unsigned))?;
     let earlier = load_doubt(connection)?.filter(|earlier| slowest <= earlier.until.seq);
-    let after = earlier.map_or(after, |earlier| earlier.after.min(after));
+    let after = earlier.map_or(after, |earlier| earlier.own_after.min(after));
 
     connection.execute(
         "REPLACE INTO state VALUES ('doubt_after', ?1), ('doubt_until', ?2), ('doubt_until_time', ?3)",

@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{KvChange, KvPair, KvStore, Namespace, StoreError};
 use rusqlite::{Connection, OpenFlags, params};
 
 use crate::{
-    Store, open,
+    Store, hidden, open,
     sending::kept_back,
     write::{
         queue::{Change, WriteCommand},
@@ -71,10 +71,9 @@ pub fn forget_plugin(data_dir: &Path, plugin: &str) -> Result<(), StoreError> {
 /// When the database cannot be changed.
 pub fn undo_hiding(data_dir: &Path, plugin: &str) -> Result<u64, StoreError> {
     let Some(connection) = open_offline(data_dir, "kept_back")? else { return Ok(0) };
-    let sql = "SELECT count(DISTINCT event) FROM hidden WHERE plugin = ?1";
-    let events: i64 = connection.query_row(sql, [plugin], |row| row.get(0))?;
+    let events = hidden::count_of_plugin(&connection, plugin)?;
     kept_back::replace_hiding(&connection, plugin, u32::MAX)?;
-    Ok(events.cast_unsigned())
+    Ok(events)
 }
 
 /// `None` unless there is a database with this table.

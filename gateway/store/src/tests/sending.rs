@@ -6,9 +6,9 @@ use nostr_gateway_pipeline::{
         Answers, DropCause, DropState, DroppedEvent, Moment, SendSettings, SendStore, SendingStream,
     },
 };
-use nostr_gateway_protocol::{EventId, Filter};
+use nostr_gateway_protocol::{EventId, Filter, test_events::Author};
 
-use super::open;
+use super::{open, topic, write};
 
 fn relay(stream: &str) -> StreamRelay {
     StreamRelay { stream: stream.into(), url: "wss://a".into() }
@@ -59,4 +59,21 @@ async fn dropped_events_are_bounded_and_end_when_the_relay_has_them() {
     store.resolve_dropped("s".into(), DropCause::Failed, DropState::Retry).await.unwrap();
     assert!(store.drop_summaries().await.unwrap().is_empty());
     assert_eq!(store.dropped_ids(relay("s"), DropState::Retry).await.unwrap().len(), 9_999);
+}
+
+#[tokio::test]
+async fn a_reconciliation_of_recent_events_confirms_no_older_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    for created_at in [2_000, 1_000, 2_001] {
+        write(&store, &Author::new(1).verified(created_at, 1, &[], ""), &["a", "b"]).await;
+    }
+
+    for name in ["a", "b"] {
+        for (seq, since, owed) in [(0, 0, 3), (6, 1_500, 2), (6, 0, 0)] {
+            store.confirm_topic(topic(name), seq, since);
+            store.change(|_| Ok(0)).await.unwrap();
+            assert_eq!(store.unconfirmed_in_topic(topic(name), 9).await.unwrap().len(), owed);
+        }
+    }
 }

@@ -166,7 +166,8 @@ impl RelayPublisher {
         let mut retries = self.start.sending.live_progress().retries.subscribe();
         let mut check_clock_at = Instant::now();
         loop {
-            let Some(failed) = token.run_until_cancelled(self.read_while(&mut sending)).await
+            let Some(failed) =
+                token.run_until_cancelled(self.read_while(&mut sending, &mut ephemerals)).await
             else {
                 return;
             };
@@ -267,7 +268,11 @@ impl RelayPublisher {
 
     /// Fills the queue, and returns whether that has failed. With a long log and a narrow filter it takes minutes, so
     /// the events in flight go on meanwhile: other senders wait for their places in the relay's window.
-    async fn read_while(&mut self, sending: &mut FuturesUnordered<Sending>) -> bool {
+    async fn read_while(
+        &mut self,
+        sending: &mut FuturesUnordered<Sending>,
+        ephemerals: &mut FuturesUnordered<Sending>,
+    ) -> bool {
         loop {
             let mut finished = Vec::new();
             let read = {
@@ -277,6 +282,7 @@ impl RelayPublisher {
                         biased;
                         read = &mut reading => break read,
                         Some(one) = sending.next() => finished.push(one),
+                        Some(_) = ephemerals.next() => {}
                     }
                 }
             };

@@ -98,7 +98,7 @@ impl TopicMailbox {
         let mut loaded = self.log.lock().await;
         let is_collected = |_: &mut _| self.with(|machine, _| machine.is_collected_by_any());
         if let Some(seq) = loaded.unconfirmed.take_if(is_collected) {
-            self.services.sync.start.ingest.record_confirmed(self.topic.name(), seq);
+            self.services.sync.start.ingest.record_confirmed(self.topic.name(), seq, 0);
         }
     }
 

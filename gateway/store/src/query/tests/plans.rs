@@ -52,6 +52,7 @@ const STATEMENTS: &[(&str, &str)] = &[
     ("log: events", log::FIRSTS),
     ("log: later topics", log::JOINS),
     ("log: topics before", log::JOINED_BEFORE),
+    ("log: positions of an event", log::POSITIONS),
     ("mail: newest events of a topic", part::NEWEST),
     ("mail: events added to a topic", part::ADDED),
     ("plugins: events of an author", asked::OF_AUTHOR),

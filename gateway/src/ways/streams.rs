@@ -61,6 +61,9 @@ impl StreamRelays<'_> {
                     .find(|one| *one.relay.stream == config.name && *one.relay.url == url);
                 let standing = match own {
                     Some(selection) => saved.account(selection).standing(stored.event.id).await?,
+                    None if config.direction.is_up() => {
+                        Standing::NotSelected("the stream has never run".to_owned())
+                    }
                     None if !is_in_topic => continue,
                     None if is_from_relay(&stored.origin, &config.name, &url) => {
                         Standing::NotSelected(Exclusion::FromRelay.to_string())

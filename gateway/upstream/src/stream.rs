@@ -6,7 +6,7 @@ use nostr_gateway_pipeline::{
     EventReader, FollowStore, Ingest, PrivateTopics, SecretError, SecretStore, StreamRelay,
     UpstreamStore,
     metrics::{Metrics, StreamOutcomeLabels},
-    sending::SendStore,
+    sending::{Moment, SendStore},
 };
 use nostr_gateway_protocol::{OwnUrls, normal_url};
 use nostr_gateway_sys::tasks::Tasks;
@@ -30,8 +30,8 @@ use super::{
 };
 use crate::{SavedStreams, context::StreamContext, quota::DailyQuota};
 
-/// How often to retry when the secret store fails.
-const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// How often to retry when the database or the secret store fails.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Makes the cursor of a stream that authenticates differ from that of one that does not.
 const AUTHENTICATED: u64 = 0x6175_7468;
 
@@ -63,6 +63,7 @@ impl StreamSetup {
 pub struct Stream {
     config: Arc<UpstreamConfig>,
     setup: Arc<StreamSetup>,
+    started: Moment,
     /// Chooses the relays of a stream that follows public keys.
     follow: Option<Arc<Follow>>,
     /// Events of its relays that the current rules refuse.
@@ -190,6 +191,7 @@ impl Stream {
         Arc::new(Self {
             config,
             setup: setup.clone(),
+            started: setup.saved().now(),
             follow,
             refusals: Arc::new(RefusedEvents::new()),
             look_back_quota,
@@ -231,6 +233,12 @@ impl Stream {
 
     /// Starts the stream's tasks in this group. The stream ends with the group.
     pub async fn run(self: Arc<Self>, tasks: Tasks) {
+        if self.config.direction.is_up()
+            && tasks.token().run_until_cancelled(self.record_start()).await.is_none()
+        {
+            return;
+        }
+
         // A copy, because each stream decides itself whether to authenticate.
         let mut options = self.setup.options.clone();
         if self.config.auth {
@@ -277,6 +285,15 @@ impl Stream {
         }
     }
 
+    /// Retries until the store has the start of a sending stream.
+    async fn record_start(&self) {
+        while let Err(error) = self.setup.saved().begin(&self.config, self.started).await {
+            self.state().problem = Some(format!("cannot save its start: {error}"));
+            sleep(RETRY_INTERVAL).await;
+        }
+        self.state().problem = None;
+    }
+
     /// Makes the backfill start over if the stream has other topics than in its last run. After a failure, the next
     /// run does that.
     async fn record_destination(&self) {
@@ -304,7 +321,7 @@ impl Stream {
                     self.state().problem = Some(problem);
                 }
             }
-            sleep(KEY_RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 

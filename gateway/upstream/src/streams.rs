@@ -164,7 +164,8 @@ impl Streams {
     async fn apply_now(&self, configs: &[UpstreamConfig]) -> Result<Applied, StoreError> {
         let _one = self.changing.lock().await;
         let paused: BTreeMap<String, u64> = self.start.store.paused().await?.into_iter().collect();
-        let left_unsent = self.saved().configure_all(configs).await?;
+        let left_unsent =
+            self.saved().configure_all(configs, |config| self.blocked_by(config).is_none()).await?;
         for line in &left_unsent {
             tracing::warn!("{line}");
         }

@@ -157,6 +157,24 @@ async fn the_saved_limit_of_a_relay_is_known_before_it_answers() {
     gateway.wait_for_stream("tight", "the limit is known", REPLY_TIMEOUT, is_known).await;
 }
 
+#[tokio::test]
+async fn a_stream_of_an_earlier_release_keeps_its_position_and_its_rule() {
+    let builder = GatewayBuilder::new(GATEWAY, "upgrade").start_within(Duration::from_secs(120));
+    let stream =
+        |name| format!(r#"{{ name = "{name}", urls = ["ws://127.0.0.1:1"], direction = "up" }}"#);
+    let streams = format!("[{}, {}]", stream("old-relay"), stream("new"));
+    let builder = builder.env("NOSTR_GATEWAY_UPSTREAM", &streams);
+    unpack("format-29.tar.xz", &builder);
+    let gateway = builder.start().await;
+
+    let waiting = gateway.command(&["waiting"]).await.stdout;
+    for (name, is_old) in [("old-relay", true), ("new", false)] {
+        let shown = gateway.command(&["upstream", "show", name]).await.stdout;
+        assert_eq!(shown.contains("before the upgrade"), is_old, "{shown}");
+        assert_eq!(waiting.contains(&format!("the stream {name} ")), is_old, "{waiting}");
+    }
+}
+
 const EVICTED: &str = r#"nostr_gateway_evicted_total{cause="budget""#;
 
 /// Sets budgets that hold no event.

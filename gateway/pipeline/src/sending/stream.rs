@@ -193,7 +193,10 @@ impl SendingStream {
     ) -> Vec<PublishSelection> {
         let SendRecord { periods, urls, is_removed, sends_old_fetched } = &self.record;
         let latest = periods.iter().rev().find_map(|period| period.settings.as_ref());
-        let (Some(settings), false) = (latest, is_removed) else { return Vec::new() };
+        let Some(settings) = latest else { return Vec::new() };
+        if *is_removed {
+            return Vec::new();
+        }
 
         let selection = |url: &Arc<str>| {
             let relay = StreamRelay { stream: self.name.clone(), url: url.clone() };

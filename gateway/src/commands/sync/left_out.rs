@@ -27,7 +27,7 @@ impl RelaySync {
         };
 
         // Each reader sees what the next one does, and the events of one cause more. The widest comes first, so that an
-        // event that arrives meanwhile counts for no cause.
+        // event that arrives in between counts for no cause.
         let relay = Role::Relay { gets_local: filter.authors.is_some() };
         let with_local = Role::Relay { gets_local: true };
         let all = count(&filter, Role::Operator, true).await?;
@@ -51,7 +51,9 @@ impl RelaySync {
                 left_out.owners_command = Some(self.command_for(&of_owners));
             }
         }
-        if left_out.kept_back > 0 {
+
+        // An import may have hidden what it keeps back.
+        if left_out.kept_back + left_out.hidden > 0 {
             let causes = gateway.store.kept_back_counts().await?;
             left_out.release_commands = causes.iter().map(|(cause, _)| cause.command()).collect();
         }

@@ -267,7 +267,7 @@ impl RelayPublisher {
     }
 
     /// Fills the queue, and returns whether that has failed. With a long log and a narrow filter it takes minutes, so
-    /// the events in flight go on meanwhile: other senders wait for their places in the relay's window.
+    /// the events in flight are still polled: other senders wait for their places in the relay's window.
     async fn read_while(
         &mut self,
         sending: &mut FuturesUnordered<Sending>,

@@ -49,7 +49,33 @@ impl<'a> SavedStreams<'a> {
     }
 
     /// The state that a stream would have with this configuration.
-    pub fn configured(self, mut stream: SendingStream, config: &UpstreamConfig) -> SendingStream {
+    pub fn configured(self, stream: SendingStream, config: &UpstreamConfig) -> SendingStream {
+        self.configured_at(stream, config, self.now())
+    }
+
+    pub(crate) fn now(self) -> Moment {
+        Moment { seq: *self.reader.head().borrow(), time: unix_now() }
+    }
+
+    /// Saves the first start of a stream that has had to wait for it.
+    pub(crate) async fn begin(
+        self,
+        config: &UpstreamConfig,
+        started: Moment,
+    ) -> Result<(), StoreError> {
+        let stream = self.load(&config.name).await?;
+        if stream.cursors.is_empty() {
+            self.store.save_streams(vec![self.configured_at(stream, config, started)]).await?;
+        }
+        Ok(())
+    }
+
+    fn configured_at(
+        self,
+        mut stream: SendingStream,
+        config: &UpstreamConfig,
+        now: Moment,
+    ) -> SendingStream {
         // A new address goes on where the running sender is, and not where it has last saved.
         for selection in self.relays(&stream) {
             stream
@@ -59,7 +85,6 @@ impl<'a> SavedStreams<'a> {
         }
 
         let urls = config.urls.iter().filter_map(|url| normal_url(url)).map(Into::into).collect();
-        let now = Moment { seq: *self.reader.head().borrow(), time: unix_now() };
         stream.configure(urls, config.send_settings(), config.direction.is_up(), now);
         stream
     }
@@ -68,12 +93,17 @@ impl<'a> SavedStreams<'a> {
     pub async fn configure_all(
         self,
         configs: &[UpstreamConfig],
+        can_run: impl Fn(&UpstreamConfig) -> bool,
     ) -> Result<Vec<String>, StoreError> {
         let mut saved = self.store.sending_streams().await?;
         let mut changes = Vec::new();
         for config in configs {
             let before = take(&mut saved, &config.name);
-            changes.push((self.configured(before.clone(), config), before));
+
+            // A new stream that lacks its plugin or topic is no sending stream yet.
+            if !before.cursors.is_empty() || can_run(config) {
+                changes.push((self.configured(before.clone(), config), before));
+            }
         }
         for before in saved {
             let mut after = before.clone();

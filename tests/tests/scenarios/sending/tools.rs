@@ -17,6 +17,12 @@ async fn sync_up(gateway: &Gateway, relay: &ScriptedRelay) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_counts_what_it_leaves_out_by_cause() {
     let (relay, mut gateway) = (relay().await, builder("A").start().await);
+
+    // With a private topic, these would be private for two seconds.
+    for _ in 0..3 {
+        let copy = events::event(&Keys::generate(), 1, "local", &[], events::now() - DAY_S);
+        publish(&gateway.url(), &copy).await;
+    }
     run(&gateway, "topic create den --private").await;
     let [public, hidden] = ["public", "hidden"].map(note);
     for event in [&public, &hidden] {
@@ -25,10 +31,6 @@ async fn sync_counts_what_it_leaves_out_by_cause() {
     run(&gateway, &format!("hide {}", hidden.id)).await;
     for _ in 0..2 {
         publish(&gateway.topic_url("den"), &note("private")).await;
-    }
-    for _ in 0..3 {
-        let copy = events::event(&Keys::generate(), 1, "local", &[], events::now() - DAY_S);
-        publish(&gateway.url(), &copy).await;
     }
 
     let running = sync_up(&gateway, &relay).await;
@@ -100,13 +102,20 @@ async fn an_import_keeps_hidden_events_back_until_they_are_released() {
 async fn sync_leaves_out_what_is_kept_back() {
     let (relay, gateway) = (relay().await, builder("A").start().await);
     let (notes, _) = import_with_hidden_note(&gateway).await;
+    let shown = note("hidden by a plugin that this gateway lacks");
+    let mut line = json!(shown);
+    line[r#"gateway_kept_back=[{"plugin":"moderators"}]"#] = Value::Null;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, line.to_string()).unwrap();
+    run(&gateway, &format!("import {}", file.path().display())).await;
+
     let reply = sync_up(&gateway, &relay).await;
     assert_eq!(relay.ids(), events::ids(&notes[..1]));
-    assert_eq!(reply["left_out"]["kept_back"], 1, "{reply}");
+    assert_eq!(["hidden", "kept_back"].map(|cause| &reply["left_out"][cause]), [1, 1], "{reply}");
 
     run(&gateway, "upstream release --import").await;
     sync_up(&gateway, &relay).await;
-    assert_eq!(relay.ids(), events::ids(&notes));
+    assert_eq!(relay.ids(), events::ids(notes.iter().chain([&shown])));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -101,6 +101,8 @@ pub struct HidingChange {
     pub row: Seq,
     pub old: Vec<Hide>,
     pub new: Vec<Hide>,
+    /// Those of the old ones whose moderator was dropped. No one has taken them back, so relays do not get the event.
+    pub orphaned: Vec<Hide>,
 }
 
 /// What the evaluation of stored events needs from the store. All methods block.

@@ -92,8 +92,8 @@ fn print_kept_back(session: &Session, output: Output) -> Outcome {
         kept_back.lines.iter().map(|line| format!("kept back from relays: {line}\n")),
     );
     if kept_back.is_in_doubt {
-        text += "what was banned or hidden since the backup is not known, so streams keep back others' events of that \
-                 time; repeat those bans, and then send the rest with `nostr-gateway problem retry stream_unsent`\n";
+        text += "what was banned or hidden since the backup is not known, so streams keep back the unsent events from before \
+                 this restore; repeat those bans, and then send the rest with `nostr-gateway problem retry stream_unsent`\n";
     }
     print_remark(&text, output)
 }

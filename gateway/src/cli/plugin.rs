@@ -328,7 +328,7 @@ impl PluginDirs {
         let details = json!({ "id": id, "keep_data": keep_data });
         Audit::new(&self.data_dir).record(Actor::Operator, "plugin_remove", details);
         self.change(id, GrantChange::Forget)?;
-        let kept_back = self.show_hidden(id, hidden);
+        self.show_hidden(id, hidden);
         self.rescan(Some(&folder))?;
         if !keep_data {
             // Most plugins have none.
@@ -345,7 +345,7 @@ impl PluginDirs {
         };
         Ok(CommandOutput {
             json: json!({ "id": id, "folder": folder, "kept_data": keep_data }),
-            text: text + &kept_back,
+            text,
         })
     }
 
@@ -366,8 +366,8 @@ impl PluginDirs {
         self.require(id)?;
         let hidden = self.count_hidden(id);
         self.change(id, GrantChange::Disable)?;
-        let kept_back = self.show_hidden(id, hidden);
-        self.after(id, None, format!("{id} is disabled and no longer checks events\n{kept_back}"))
+        self.show_hidden(id, hidden);
+        self.after(id, None, format!("{id} is disabled and no longer checks events\n"))
     }
 
     fn change(&self, id: &str, change: GrantChange<'_>) -> Result<(), CommandFailure> {
@@ -385,8 +385,8 @@ impl PluginDirs {
             .map_or(0, |list| list.total)
     }
 
-    /// Returns what becomes of the events that a plugin has kept out, now that it is off.
-    fn show_hidden(&self, id: &str, mut hidden: u64) -> String {
+    /// Says what becomes of the events that a plugin has kept out, now that it is off.
+    fn show_hidden(&self, id: &str, mut hidden: u64) {
         // The next start would not notice it if the plugin is enabled or added again by then.
         if self.running.is_none() {
             match store::undo_hiding(&self.data_dir, id) {
@@ -400,9 +400,9 @@ impl PluginDirs {
         let shown = pluralize(hidden, "hidden event is", "hidden events are");
         let shown = if hidden > 0 { format!("{shown} shown again; ") } else { String::new() };
         let command = KeptBackCause::Plugin(id.to_owned()).command();
-        format!(
-            "{shown}what it has hidden or rejected is kept back from relays until you run `{command}`\n"
-        )
+        eprintln!(
+            "{shown}what it has hidden or rejected is kept back from relays until you run `{command}`"
+        );
     }
 
     /// Windows cannot rename or delete the working directory of a process.

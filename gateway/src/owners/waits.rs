@@ -21,6 +21,7 @@ use crate::{
         owners::deliveries::{Channel, DeliveryState, Destination},
         waiting::{Wait, WaitingEvent},
     },
+    upstream::{StreamReport, StreamState},
     ways::{Owed, OwedEvent, Recipient},
 };
 
@@ -135,27 +136,16 @@ impl OwnerService {
         let Reason { queue, waits_for, ends } = match to {
             Recipient::Topic(_) | Recipient::Mail(_) => return None,
             Recipient::Delivery(to, detail) => self.delivery(&to, &detail),
-            Recipient::Stream(StreamRelay { stream, url }) => {
-                let sends = self
-                    .setup
-                    .streams
-                    .show(&stream)
-                    .is_none_or(|(config, _)| config.direction.is_up());
-                let ends = if sends {
-                    format!(
-                        "it is sent when the stream is not paused and the relay takes events: see `nostr-gateway upstream show {stream}`"
-                    )
-                } else {
-                    format!(
-                        "the stream only receives now; it is sent after `nostr-gateway upstream edit {stream} --direction both`"
-                    )
-                };
-                Reason {
-                    queue: Queue::Stream,
-                    waits_for: format!("the stream {stream} to send it to {url}"),
-                    ends,
-                }
-            }
+            Recipient::Stream(relay) => self.stream(&relay),
+            Recipient::StoppedBy(stream) => Reason {
+                queue: Queue::Stream,
+                waits_for: format!(
+                    "your decision, because the stream {stream} no longer sends it by itself"
+                ),
+                ends: format!(
+                    "once the stream sends, `nostr-gateway problem retry stream_unsent {stream}` lets it go"
+                ),
+            },
         };
         Some(WaitStatus { id, queue, waits_for, since, ends })
     }
@@ -205,6 +195,23 @@ impl OwnerService {
             Wait::Answer(Awaited::History) => self.history(),
             Wait::Delivery { .. } => return None,
         })
+    }
+
+    fn stream(&self, StreamRelay { stream, url }: &StreamRelay) -> Reason {
+        let mut waits_for = format!("the stream {stream} to send it to {url}");
+        let ends = match self.setup.streams.show(stream) {
+            Some((config, _)) if !config.direction.is_up() => {
+                waits_for = format!("the stream {stream}, which only receives now");
+                format!("it is sent after `nostr-gateway upstream edit {stream} --direction both`")
+            }
+            Some((_, StreamReport { state: StreamState::Waiting, reason: Some(why), .. })) => {
+                format!("the stream does not run, because {why}")
+            }
+            _ => format!(
+                "it is sent when the stream is not paused and the relay takes events: see `nostr-gateway upstream show {stream}`"
+            ),
+        };
+        Reason { queue: Queue::Stream, waits_for, ends }
     }
 
     fn delivery(&self, to: &Destination, detail: &str) -> Reason {

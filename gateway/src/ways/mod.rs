@@ -89,6 +89,8 @@ pub enum Recipient {
     /// The relays of the members' mailboxes.
     Mail(TopicName),
     Stream(StreamRelay),
+    /// A stream that will list it in a problem, and not send it by itself.
+    StoppedBy(Arc<str>),
     /// With the reason why the last attempt has failed.
     Delivery(Destination, String),
 }

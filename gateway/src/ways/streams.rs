@@ -19,7 +19,7 @@ use crate::{
         deferred_sharing::LocatedEvent,
         deliveries::{Channel, DeliveryState},
     },
-    upstream::{OwedEntry, StreamReport},
+    upstream::{OwedEntry, StreamReport, StreamState},
 };
 
 /// Streams have no rows, so the log is searched: for each relay up to this many events, and for all so long.
@@ -55,10 +55,22 @@ impl StreamRelays<'_> {
         for (config, report) in self.0.streams.all() {
             let is_in_topic =
                 config.topics.iter().any(|topic| stored.placement.topics.contains(topic));
-            for url in config.urls.iter().filter_map(|url| normal_url(url)) {
-                let own = relays
-                    .iter()
-                    .find(|one| *one.relay.stream == config.name && *one.relay.url == url);
+            let urls = Vec::from_iter(config.urls.iter().filter_map(|url| normal_url(url)));
+            let of_stream = relays.iter().filter(|one| *one.relay.stream == config.name);
+
+            // A stream that only receives hands over to a new address when it sends again.
+            let mut replaced =
+                of_stream.clone().filter(|one| urls.iter().all(|url| *one.relay.url != **url));
+            for url in urls.iter().cloned() {
+                let mut own = of_stream.clone().find(|one| *one.relay.url == url);
+                if own.is_none()
+                    && let Some(former) = replaced.next()
+                    && let Standing::Owed { .. } =
+                        saved.account(former).standing(stored.event.id).await?
+                {
+                    own = Some(former);
+                }
+
                 let standing = match own {
                     Some(selection) => saved.account(selection).standing(stored.event.id).await?,
                     None if config.direction.is_up() => {
@@ -82,6 +94,7 @@ fn verdict(report: &StreamReport, url: String, standing: Standing) -> StreamVerd
     let state = match relay.and_then(|relay| relay.up.as_ref()) {
         Some(up) => plain(up.state),
         None if !report.status.direction.is_up() => "the stream only receives".to_owned(),
+        None if report.state == StreamState::Waiting => report.reason.clone().unwrap_or_default(),
         None => plain(report.state),
     };
 
@@ -142,10 +155,16 @@ impl Way for StreamRelays<'_> {
                     saved.store.dropped_ids(selection.relay.clone(), DropState::Open).await?,
                 );
                 owed.is_partial |= !pages.is_done();
-                owed.events.extend(events.iter().map(|OwedEntry { event, .. }| OwedEvent {
-                    id: event.id,
-                    to: Recipient::Stream(selection.relay.clone()),
-                    since: account.owed_since(event),
+                owed.events.extend(events.iter().map(|OwedEntry { event, is_stopped }| {
+                    OwedEvent {
+                        id: event.id,
+                        to: if *is_stopped {
+                            Recipient::StoppedBy(selection.relay.stream.clone())
+                        } else {
+                            Recipient::Stream(selection.relay.clone())
+                        },
+                        since: account.owed_since(event),
+                    }
                 }));
             }
             Ok(owed)

@@ -11,7 +11,6 @@ use nostr_gateway_pipeline::{
     problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, argument},
     sending::{DropCause, DropState, DropSummary, MAX_DROPPED},
 };
-use nostr_gateway_protocol::normal_url;
 use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
 
 use crate::{
@@ -28,7 +27,13 @@ const MAX_REASONS: usize = 3;
 impl ProblemSource for Streams {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
         async {
-            let dropped = self.saved().store.drop_summaries().await?;
+            // Only of the relays that the streams still have.
+            let relays = self.saved().all_relays().await?;
+            let mut dropped = self.saved().store.drop_summaries().await?;
+            dropped.retain(|DropSummary { stream, oldest, .. }| {
+                relays.iter().any(|one| one.relay.stream == *stream && one.relay.url == oldest.url)
+            });
+
             let mut problems = Vec::new();
             for (config, report) in self.all() {
                 problems.extend(of_stream(&report, self.relays()));
@@ -76,14 +81,12 @@ impl ProblemSource for Streams {
     }
 }
 
-/// The events that a stream has dropped for one cause, at the relays that it still has.
+/// The events that a stream has dropped for one cause.
 fn unsent(config: &UpstreamConfig, all: &[DropSummary], cause: DropCause) -> Option<Problem> {
     let name = &config.name;
-    let own = Vec::from_iter(all.iter().filter(|summary| {
-        *summary.stream == **name
-            && summary.oldest.cause == cause
-            && config.urls.iter().any(|url| normal_url(url).as_deref() == Some(&summary.oldest.url))
-    }));
+    let own = Vec::from_iter(
+        all.iter().filter(|summary| *summary.stream == **name && summary.oldest.cause == cause),
+    );
     let oldest = own.iter().map(|summary| &summary.oldest).min_by_key(|event| event.at)?;
 
     let count = own.iter().map(|summary| summary.events).sum();

@@ -67,7 +67,7 @@ struct Entry {
     obstacle: Option<String>,
     /// When this state began, in Unix seconds.
     since: u64,
-    /// For a paused stream that sends events: log position of its slowest relay.
+    /// For a sending stream that does not run: log position of its slowest relay.
     reached: Option<Seq>,
     running: Option<Running>,
     /// The previous run, if it has not ended yet. Two runs at once would write the same cursor.
@@ -200,16 +200,13 @@ impl Streams {
             // A stream of the same name waits for these tasks, even if it is added later.
             self.leftovers().extend(left.into_iter().map(|tasks| (name.clone(), tasks)));
         }
-        for config in configs.iter().filter(|config| paused.contains_key(&config.name)) {
-            let reached = self.reached(config).await;
-            self.with(&config.name, |entry| entry.reached = reached);
-        }
         for name in names.iter().filter(|name| applied.removed.contains(name)) {
             self.start.scopes.set(&name.as_str().into(), None);
             self.start.scopes.set_drops_hidden(&name.as_str().into(), false);
             self.forget(name);
         }
         self.start_and_stop();
+        self.load_idle_positions().await;
         self.configured.notify_one();
         Ok(Applied { left_unsent, ..applied })
     }
@@ -233,16 +230,15 @@ impl Streams {
         self.start.store.pause(name.into(), Some(now)).await?;
         let found = self.with(name, |entry| {
             (entry.paused, entry.obstacle, entry.since) = (Some(now), None, now);
-            (entry.config.clone(), entry.running.take())
+            entry.running.take()
         });
-        let Some((config, running)) = found else { return Ok(false) };
+        let Some(running) = found else { return Ok(false) };
         if let Some(running) = running
             && !running.end().await
         {
             self.with(name, |entry| entry.ending = Some(running.tasks));
         }
-        let reached = self.reached(&config).await;
-        self.with(name, |entry| entry.reached = reached);
+        self.load_idle_positions().await;
         tracing::info!(stream = name, "the operator paused the stream");
         Ok(false)
     }
@@ -333,6 +329,7 @@ impl Streams {
             // Skipped during a change.
             let Ok(_one) = self.changing.try_lock() else { continue };
             self.start_and_stop();
+            self.load_idle_positions().await;
         }
     }
 
@@ -436,16 +433,24 @@ impl Streams {
         let stream = Stream::new(config.clone(), &self.start.setup);
         tasks.spawn("upstream", stream.clone().run(tasks.clone()));
         (entry.obstacle, entry.since) = (None, unix_now());
+        entry.reached = None;
         entry.running = Some(Running { stream, tasks });
     }
 
-    /// The log position that all relays of a stream have reached, as far as it is known.
-    async fn reached(&self, config: &UpstreamConfig) -> Option<Seq> {
-        if !config.direction.is_up() {
-            return None;
+    /// Finds the log position that all relays have reached, for each sending stream that has stopped running.
+    async fn load_idle_positions(&self) {
+        let is_due = |entry: &Entry| {
+            entry.config.direction.is_up() && entry.running.is_none() && entry.reached.is_none()
+        };
+        if !self.entries().iter().any(is_due) {
+            return;
         }
-        let stream = self.saved().load(&config.name).await.ok()?;
-        self.saved().relays(&stream).iter().map(|relay| relay.position()).min()
+
+        let relays = self.saved().all_relays().await.unwrap_or_default();
+        for entry in self.entries().iter_mut().filter(|entry| is_due(entry)) {
+            let own = relays.iter().filter(|one| *one.relay.stream == entry.config.name);
+            entry.reached = own.map(|one| one.position()).min();
+        }
     }
 
     fn head(&self) -> Seq {
@@ -513,8 +518,7 @@ impl Entry {
         let status = match &self.running {
             Some(running) => running.stream.status(),
             None => {
-                let reached = self.reached.filter(|_| self.paused.is_some());
-                let waiting = reached.map_or(0, |reached| head.saturating_sub(reached));
+                let waiting = self.reached.map_or(0, |reached| head.saturating_sub(reached));
                 StreamStatus { waiting, ..StreamStatus::idle(&self.config) }
             }
         };

@@ -236,9 +236,8 @@ async fn the_three_guides_together_are_good_to_the_servers_own_people() {
     // An outsider may answer and send messages, but not post or read drafts.
     let mut outsider = visit(3).await;
     let answered: [&[&str]; 1] = [&["e", &invitations[0].id.to_hex(), "", "root"]];
-    outsider
-        .publish_accepted(&events::event(&people.poster, 1, "May I?", &answered, events::now()))
-        .await;
+    let answer = [events::event(&people.poster, 1, "May I?", &answered, events::now())];
+    outsider.publish_accepted(&answer[0]).await;
     outsider.publish_accepted(&events::wrap_for(&people.friends[0])).await;
     outsider.publish_rejected(&events::note(&people.poster, "Hello all"), "auth-required").await;
     let draft = events::event(&people.friends[0], 31_234, "sealed", &[&["d", "1"]], events::now());
@@ -246,6 +245,12 @@ async fn the_three_guides_together_are_good_to_the_servers_own_people() {
     let drafts = [json!({"ids": [draft.id.to_hex()]})];
     assert_eq!(friend.stored_ids(&drafts).await.len(), 1);
     assert_eq!(log_in(4, &people.friends[1]).await.stored_ids(&drafts).await.len(), 0);
+
+    // The limit takes the outsider's answer first, which is a problem unless a member has confirmed it.
+    for member in &members {
+        wait_until_shown(member, &answer, 1).await;
+    }
+    run(&server, &format!("topic sync {TOPIC}")).await;
 
     // The stream overfills the server with notes that are newer than those of the friends.
     let bulk = long_notes(&people.poster);

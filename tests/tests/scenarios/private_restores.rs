@@ -18,14 +18,19 @@ async fn backup(gateway: &Gateway) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_keeps_what_only_moves_forward() {
     let (mut admin, author) = (home(None).await, Keys::generate());
-    let _removed = friend(&admin, "removed").await;
+    let member = friend(&admin, "removed").await;
     let [deleted, mistaken, private] =
         ["deleted", "mistaken", "private"].map(|text| events::note(&author, text));
     publish(&admin, &[deleted.clone(), mistaken.clone()]).await;
     let file = backup(&admin).await;
+
+    // Once a member has confirmed the note, the restore does not keep it.
+    publish(&admin, std::slice::from_ref(&private)).await;
+    becomes(&member, &[deleted.clone(), mistaken.clone(), private.clone()]).await;
+    run(&admin, "topic sync den").await;
     run(&admin, "topic remove den removed").await;
     let request = events::event(&author, 5, "", &[&["e", &deleted.id.to_hex()]], events::now());
-    publish(&admin, &[request.clone(), private.clone()]).await;
+    publish(&admin, std::slice::from_ref(&request)).await;
     run(&admin, &format!("ban {} --event", mistaken.id.to_hex())).await;
     admin.interrupt().await;
     run(&admin, &format!("restore {file} --force")).await;

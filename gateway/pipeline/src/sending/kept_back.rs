@@ -14,7 +14,7 @@ pub struct KeptBack {
 /// What has brought the event back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeptBackCause {
-    /// This plugin was disabled or removed.
+    /// This plugin was disabled or removed, or one of its moderators was dropped or banned.
     Plugin(String),
     Restore,
     Import,
@@ -34,7 +34,7 @@ impl KeptBackCause {
     /// Continues the words "it was".
     pub fn text(&self) -> String {
         match self {
-            Self::Plugin(id) => format!("hidden or rejected until the plugin {id} was turned off"),
+            Self::Plugin(id) => format!("hidden or rejected by the plugin {id}"),
             Self::Restore => "banned, hidden, rejected or deleted before a restore".to_owned(),
             Self::Import => "hidden or kept back before an export".to_owned(),
         }

@@ -19,7 +19,7 @@ pub use store::{
     Answers, DropCause, DropState, DropSummary, DroppedEvent, LiveProgress, MAX_DROPPED, Progress,
     SendStore, SharedProgress,
 };
-pub use stream::{Doubt, Moment, Period, PublishCursor, SendRecord, SendSettings, SendingStream};
+pub use stream::{Moment, Period, PublishCursor, SendRecord, SendSettings, SendingStream};
 
 /// What has become of an event on its way to one destination.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::fmt;
 
 use nostr_gateway_protocol::{TopicName, context::PROFILE_KINDS, kinds, stream_filter};
 
-use super::{Doubt, KeptBackCause, Period, PublishCursor, SendSettings, SharedProgress};
+use super::{KeptBackCause, Moment, Period, PublishCursor, SendSettings, SharedProgress};
 use crate::{
     EphemeralEvent, LogEntry, Origin, Previous, PrivateTopics, Seq, StreamRelay, WayOut,
     origin::{is_fetched, is_from_relay},
@@ -25,7 +25,7 @@ pub struct PublishSelection {
     pub progress: Option<SharedProgress>,
     pub(super) periods: Vec<Period>,
     pub(super) sends_old_fetched: bool,
-    pub(super) doubt: Option<Doubt>,
+    pub(super) doubt_until: Option<Moment>,
     pub(super) private: PrivateTopics,
 }
 
@@ -156,10 +156,11 @@ impl PublishSelection {
         let is_history = |later: &&SendSettings| {
             self.sends_old_fetched || later.history_s > 0 && created_at >= self.cursor.since
         };
-        Ok(match self.settings_in(reached_in).filter(is_history) {
-            Some(later) if self.is_before_start(entry) => [None, Some(later)],
-            later => [Some(settings), later],
-        })
+        match self.settings_in(reached_in).filter(is_history) {
+            Some(later) if self.is_before_start(entry) => Ok([None, Some(later)]),
+            None if stored_at(entry) <= self.cursor.start.seq => Err(Exclusion::BeforeStart),
+            later => Ok([Some(settings), later]),
+        }
     }
 
     fn settings_in(&self, period: usize) -> Option<&SendSettings> {
@@ -194,12 +195,9 @@ impl PublishSelection {
     }
 
     fn is_in_doubt(&self, entry: &LogEntry) -> bool {
-        let Some(Doubt { own_after, until }) = self.doubt else { return false };
-        let is_from_then = if is_fetched(&entry.origin) {
-            entry.seq <= until.seq || entry.event.created_at < until.time
-        } else {
-            entry.seq <= until.seq && entry.seq > own_after
-        };
+        let Some(until) = self.doubt_until else { return false };
+        let is_from_then = entry.seq <= until.seq
+            || is_fetched(&entry.origin) && entry.event.created_at < until.time;
 
         // A relay that was added later gets its history by the operator's word. A new address keeps the time.
         let start = self.cursor.start;

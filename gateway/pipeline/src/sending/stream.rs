@@ -62,14 +62,6 @@ pub struct PublishCursor {
     pub saved_at: u64,
 }
 
-/// A time of which a restore or a repair has lost the bans and other decisions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Doubt {
-    /// What clients and imports have put in up to this log position is not in doubt.
-    pub own_after: Seq,
-    pub until: Moment,
-}
-
 /// All that is saved of one stream. Without periods and cursors, it has never sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SendingStream {
@@ -77,7 +69,8 @@ pub struct SendingStream {
     pub record: SendRecord,
     /// By URL, also of relays that it no longer has.
     pub cursors: BTreeMap<Arc<str>, PublishCursor>,
-    pub doubt: Option<Doubt>,
+    /// A restore or a repair has lost the bans and other decisions about what was written until then.
+    pub doubt_until: Option<Moment>,
 }
 
 impl SendingStream {
@@ -207,7 +200,7 @@ impl SendingStream {
                 settings: settings.clone(),
                 periods: periods.clone(),
                 sends_old_fetched: *sends_old_fetched,
-                doubt: self.doubt,
+                doubt_until: self.doubt_until,
                 private: private.clone(),
             })
         };

@@ -82,6 +82,8 @@ fn fetched_events_go_by_their_date_and_others_by_their_arrival() {
         &stream([all(), None, all()]),
         &[
             (CLIENT, 1, 10, 999, Err(BeforeStart)),
+            (CLIENT, 1, 10, 1_000, Err(BeforeStart)),
+            (MEMBER, 1, 10, 1_500, Err(BeforeStart)),
             (CLIENT, 1, 11, 5, SENT),
             ("import", 1, 11, 5, SENT),
             (MEMBER, 1, 11, 999, Err(BeforeStart)),
@@ -196,12 +198,12 @@ fn a_stream_of_an_earlier_release_keeps_its_rule_for_fetched_events() {
 }
 
 #[test]
-fn what_is_fetched_of_a_time_in_doubt_is_stopped() {
-    let doubt = Some(Doubt { own_after: 20, until: Moment { seq: 20, time: 3_000 } });
+fn what_was_written_in_a_time_of_doubt_is_stopped() {
+    let doubt_until = Some(Moment { seq: 20, time: 3_000 });
     check(
-        &SendingStream { doubt, ..stream([Some(SendSettings::default())]) },
+        &SendingStream { doubt_until, ..stream([Some(SendSettings::default())]) },
         &[
-            (CLIENT, 1, 20, 1_500, SENT),
+            (CLIENT, 1, 20, 1_500, STOPPED),
             (MEMBER, 1, 20, 1_500, STOPPED),
             (MEMBER, 1, 21, 2_999, STOPPED),
             (MEMBER, 5, 21, 2_999, SENT),

@@ -157,7 +157,7 @@ impl Irreversible for UpstreamEdit {
                 &format!("; a relay that is new to it gets {}", past_from_now(new.history_up()));
         }
         let stopped = format!(
-            "not sent any more, unless you run `problem retry stream_unsent`: {}",
+            "not sent, but listed for `problem retry stream_unsent` once the stream runs: {}",
             owed.stopped
         );
         let is_reselected = has_sent && (new.filter != old.filter || new.history != old.history);

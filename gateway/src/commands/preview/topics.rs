@@ -54,7 +54,7 @@ async fn unsent_in(
     let stopped = owed.events.iter().filter(|event| match &event.to {
         Recipient::Topic(topic) | Recipient::Mail(topic) => topic == name,
         Recipient::Stream(relay) => streams.iter().any(|stream| stream.name == *relay.stream),
-        Recipient::Delivery(..) => false,
+        Recipient::StoppedBy(_) | Recipient::Delivery(..) => false,
     });
     let count = BTreeSet::from_iter(stopped.map(|event| event.id)).len() as u64;
     if count == 0 {

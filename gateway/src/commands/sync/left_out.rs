@@ -67,8 +67,8 @@ impl RelaySync {
     }
 }
 
-/// Empty if nothing is left out.
-pub(super) fn text(left_out: &LeftOut) -> String {
+/// `None` if nothing is left out.
+pub(super) fn text(left_out: &LeftOut) -> Option<String> {
     let LeftOut { local, hidden, private, kept_back, is_partial, owners_command, release_commands } =
         left_out;
     let causes =
@@ -83,15 +83,15 @@ pub(super) fn text(left_out: &LeftOut) -> String {
         parts.push("any local, hidden and private events; too many match to count them".to_owned());
     }
     if parts.is_empty() {
-        return String::new();
+        return None;
     }
 
-    let mut text = format!("left out: {}\n", parts.join(", "));
+    let mut text = format!("left out: {}", parts.join(", "));
     if let Some(command) = owners_command {
-        text += &format!("to send the owners' own history, run `{command}`\n");
+        text += &format!("\nto send the owners' own history, run `{command}`");
     }
     for command in release_commands {
-        text += &format!("to send what is kept back, first run `{command}`\n");
+        text += &format!("\nto send what is kept back, first run `{command}`");
     }
-    text
+    Some(text)
 }

@@ -210,6 +210,10 @@ impl Command for RelaySync {
             text += &format!("{sent} sent, {not_taken} rejected by the relay, {stayed} withheld\n");
             text += &reasons(&counts.reasons_there);
         }
-        text + &left_out::text(&counts.left_out)
+        text
+    }
+
+    fn advice(&self, counts: &SyncCounts) -> Option<String> {
+        left_out::text(&counts.left_out)
     }
 }

@@ -21,7 +21,10 @@ use crate::{
         },
     },
     page::Role,
-    pipeline::rights::{Action, Ban},
+    pipeline::{
+        rights::{Action, Ban},
+        sending::KeptBackCause,
+    },
     plugins::{
         PluginState,
         package::{
@@ -267,6 +270,13 @@ impl Command for TopicModerators {
 
     fn audit(&self, reply: Option<&Moderators>) -> Audited {
         reply.map_or(self.is_change(), |reply| reply.changed).then(|| (Self::NAME, json!(self)))
+    }
+
+    fn advice(&self, reply: &Moderators) -> Option<String> {
+        let command = KeptBackCause::Plugin(PLUGIN.to_owned()).command();
+        (reply.changed && !self.remove.is_empty()).then(|| {
+            format!("what they have hidden is shown again, but kept back from relays until you run `{command}`")
+        })
     }
 
     fn page_role(&self) -> Option<Role> {

@@ -16,7 +16,7 @@ use crate::{
 #[serde(deny_unknown_fields)]
 #[command(group = ArgGroup::new("cause").required(true))]
 pub struct UpstreamRelease {
-    /// What this plugin had hidden or rejected when it was disabled or removed
+    /// What this plugin had hidden or rejected when it was turned off, or a moderator was dropped
     #[arg(long, value_name = "ID", group = "cause")]
     plugin: Option<String>,
     /// What was banned, hidden, rejected or deleted until a restore
@@ -75,14 +75,23 @@ impl Command for UpstreamRelease {
 
     fn text(&self, Released { released }: &Released) -> String {
         match released {
-            0 => "nothing was kept back for this cause\n".to_owned(),
-            _ => format!("released {}; streams send what they select of that\n", items(*released)),
+            0 => "nothing was kept back for this cause; `upstream show` lists the causes\n"
+                .to_owned(),
+            _ => format!(
+                "released {}; streams send what they select and is not hidden again\n",
+                items(*released, self.restore),
+            ),
         }
     }
 }
 
-fn items(count: u64) -> String {
-    pluralize(count, "event or author", "events or authors")
+/// Only a restore keeps whole authors back.
+fn items(count: u64, is_restore: bool) -> String {
+    if is_restore {
+        pluralize(count, "event or author", "events or authors")
+    } else {
+        pluralize(count, "event", "events")
+    }
 }
 
 /// Says what no stream sends before the operator decides.
@@ -104,13 +113,14 @@ impl Command for KeptBackList {
 
     async fn run(&self, gateway: &Context) -> Result<KeptBackLines, CommandError> {
         let line = |(cause, count): (KeptBackCause, u64)| {
-            format!("{}, {}; `{}` sends them", items(count), cause.text(), cause.command())
+            let items = items(count, cause == KeptBackCause::Restore);
+            format!("{items}, {}; `{}` sends them", cause.text(), cause.command())
         };
         let lines = gateway.store.kept_back_counts().await?.into_iter().map(line).collect();
         let streams = gateway.saved_streams().store.sending_streams().await?;
         Ok(KeptBackLines {
             lines,
-            is_in_doubt: streams.iter().any(|stream| stream.doubt.is_some()),
+            is_in_doubt: streams.iter().any(|stream| stream.doubt_until.is_some()),
         })
     }
 

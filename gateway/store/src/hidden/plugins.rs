@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nostr_gateway_pipeline::{
     LookupBudget, Origin, Role, Seq, StoreError, Viewer,
-    hiding::{HidingChange, HidingStore, Selection, StoredEvent},
+    hiding::{Hide, HidingChange, HidingStore, Selection, StoredEvent},
 };
 use nostr_gateway_protocol::{Filter, PublicKey, VerifiedEvent};
 use rusqlite::{Connection, OptionalExtension};
@@ -73,9 +73,16 @@ impl HidingStore for Store {
 
     fn change_hiding(&self, changes: Vec<HidingChange>) -> Result<(), StoreError> {
         let result = self.write_hidden(move |connection, changed| {
-            for HidingChange { row, old, new } in &changes {
+            for HidingChange { row, old, new, orphaned } in &changes {
                 for hide in old.iter().filter(|hide| !new.contains(hide)) {
-                    super::end_one(connection, changed, row.cast_signed(), hide)?;
+                    let was_hidden =
+                        super::end_one(connection, changed, row.cast_signed(), hide)? > 0;
+                    if was_hidden
+                        && (orphaned.contains(hide) || is_by_banned_key(connection, hide)?)
+                    {
+                        let (place, plugin) = super::key(hide);
+                        kept_back::add(connection, row.cast_signed(), place, plugin)?;
+                    }
                 }
                 for hide in new {
                     super::add(connection, row.cast_signed(), hide)?;
@@ -132,6 +139,13 @@ impl Store {
         };
         self.writes.send_and_wait(|answer| WriteCommand::Run(Box::new(change), answer))
     }
+}
+
+/// A ban deletes the reports of a moderator, which looks to a plugin as if they were withdrawn.
+fn is_by_banned_key(connection: &Connection, hide: &Hide) -> rusqlite::Result<bool> {
+    let Some(key) = hide.by else { return Ok(false) };
+    let sql = "SELECT 1 FROM moderation WHERE list = 'banned_pubkeys' AND item = ?1";
+    connection.prepare_cached(sql)?.exists([key.to_string()])
 }
 
 /// The distinct values of `plugin`, with one index lookup for each.

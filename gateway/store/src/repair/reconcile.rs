@@ -42,7 +42,7 @@ pub(super) fn run(database: &mut Connection, was_migrated: bool) -> rusqlite::Re
     let is_sending_in_doubt = transaction.prepare(SENDING_IN_DOUBT)?.exists([])?;
     transaction.execute_batch(include_str!("reconcile.sql"))?;
     if is_sending_in_doubt {
-        streams::save_doubt(&transaction, 0)?;
+        streams::save_doubt(&transaction)?;
     }
     transaction.commit()?;
     tag_index::fill_if_missing(database)?;

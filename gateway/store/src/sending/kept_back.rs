@@ -100,6 +100,17 @@ pub(super) fn among(
     Ok(kept)
 }
 
+/// Keeps the event in this row back, where a plugin has hidden it until now.
+pub(crate) fn add(
+    connection: &Connection,
+    row: i64,
+    place: &str,
+    plugin: &str,
+) -> rusqlite::Result<usize> {
+    let sql = "REPLACE INTO kept_back (item, place, plugin, cause) SELECT id, ?2, ?3, 'plugin' FROM events WHERE row = ?1";
+    connection.prepare_cached(sql)?.execute((row, place, plugin))
+}
+
 /// Shows up to `max` events again that a plugin hides, and keeps them back instead. Returns how many decisions
 /// that were.
 pub(crate) fn replace_hiding(

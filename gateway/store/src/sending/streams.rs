@@ -1,10 +1,10 @@
 //! The tables `upstream_records` and `upstream_up`: when each stream has sent, and the cursors of its relays.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
-    Seq, StoreError,
-    sending::{Doubt, Moment, PublishCursor, SendingStream},
+    StoreError,
+    sending::{Moment, PublishCursor, SendingStream},
 };
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, Row, params};
@@ -17,10 +17,13 @@ pub(crate) fn any(connection: &Connection) -> rusqlite::Result<bool> {
 }
 
 pub(crate) fn load(connection: &Connection) -> rusqlite::Result<Vec<SendingStream>> {
-    let doubt = load_doubt(connection)?;
+    let doubt_until = load_doubt(connection)?;
     let mut streams = BTreeMap::<Arc<str>, SendingStream>::new();
-    let named =
-        |name: &Arc<str>| SendingStream { name: name.clone(), doubt, ..SendingStream::default() };
+    let named = |name: &Arc<str>| SendingStream {
+        name: name.clone(),
+        doubt_until,
+        ..SendingStream::default()
+    };
 
     let mut select = connection.prepare_cached("SELECT * FROM upstream_up")?;
     let mut rows = select.query([])?;
@@ -106,37 +109,30 @@ pub(super) fn save_cursor(
     ])
 }
 
-fn load_doubt(connection: &Connection) -> rusqlite::Result<Option<Doubt>> {
+fn load_doubt(connection: &Connection) -> rusqlite::Result<Option<Moment>> {
     let mut select = connection.prepare_cached("SELECT value FROM state WHERE name = ?1")?;
     let mut number =
         |name: &str| select.query_row([name], |row| row.get(0).map(i64::cast_unsigned));
-    let mut read = || {
-        let until = Moment { seq: number("doubt_until")?, time: number("doubt_until_time")? };
-        Ok(Doubt { own_after: number("doubt_after")?, until })
-    };
+    let mut read = || Ok(Moment { seq: number("doubt_until")?, time: number("doubt_until_time")? });
     read().optional()
 }
 
-/// Records that the decisions about what was written until now are lost. See [`Doubt::own_after`] for `after`.
-pub(crate) fn save_doubt(connection: &Connection, after: Seq) -> rusqlite::Result<usize> {
-    // A stream may not have passed an earlier doubt yet.
-    let slowest = "SELECT coalesce(min(seq), 0) FROM upstream_up";
-    let slowest = connection.query_row(slowest, [], |row| row.get(0).map(i64::cast_unsigned))?;
-    let earlier = load_doubt(connection)?.filter(|earlier| slowest <= earlier.until.seq);
-    let after = earlier.map_or(after, |earlier| earlier.own_after.min(after));
-
+/// Records that the decisions about what was written until now are lost.
+pub(crate) fn save_doubt(connection: &Connection) -> rusqlite::Result<usize> {
     connection.execute(
-        "REPLACE INTO state VALUES ('doubt_after', ?1), ('doubt_until', ?2), ('doubt_until_time', ?3)",
-        [after, open::head(connection)?, unix_now()].map(u64::cast_signed),
+        "REPLACE INTO state VALUES ('doubt_until', ?1), ('doubt_until_time', ?2)",
+        [open::head(connection)?, unix_now()].map(u64::cast_signed),
     )
 }
 
 impl Store {
     /// Records that a restore cannot tell what was banned or hidden since its backup, if a stream could send that.
-    pub async fn doubt_fetched_events(&self) -> Result<(), StoreError> {
-        let saved = self.change(|connection| {
-            if any(connection)? { save_doubt(connection, open::head(connection)?) } else { Ok(0) }
-        });
-        saved.await.map(drop)
+    pub async fn doubt_earlier_events(&self) -> Result<(), StoreError> {
+        if self.query(|connection| Ok(any(connection)?)).await? {
+            // Events have whole seconds, and the saved time must be after that of every earlier one.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            self.change(save_doubt).await?;
+        }
+        Ok(())
     }
 }

@@ -18,7 +18,8 @@ fn by_plugin(place: Option<&str>) -> Hide {
 }
 
 fn hide(store: &Store, row: Seq, place: Option<&str>) {
-    let change = HidingChange { row, old: Vec::new(), new: vec![by_plugin(place)] };
+    let change =
+        HidingChange { row, old: Vec::new(), new: vec![by_plugin(place)], orphaned: Vec::new() };
     store.change_hiding(vec![change]).unwrap();
 }
 
@@ -112,7 +113,9 @@ async fn every_way_of_showing_an_event_again_logs_it_for_streams() {
         [Previous::Hidden { first: 1, shown_in: names.iter().copied().map(topic).collect() }]
     };
     let replace = |old: Hide, new: Vec<Hide>| {
-        store.change_hiding(vec![HidingChange { row: 1, old: vec![old], new }]).unwrap();
+        store
+            .change_hiding(vec![HidingChange { row: 1, old: vec![old], new, orphaned: Vec::new() }])
+            .unwrap();
     };
     let undo = || assert_eq!(store.undo_hiding("p").unwrap(), 1);
 

@@ -75,10 +75,23 @@ async fn check(account: RelayAccount<'_>, client: &Connection, position: Seq) ->
 }
 
 /// Some relays apply a request to delete without storing it, and a version may have been replaced there. So only a
-/// missing note shows a loss.
+/// missing note shows a loss, or a missing request whose target is back.
 async fn shows_loss(client: &Connection, sample: &[Arc<Event>]) -> Option<bool> {
     let notes = sample.iter().filter(|event| is_note(event));
-    Some(!missing(client, notes.map(|note| note.id).collect()).await?.is_empty())
+    let deletions = sample.iter().filter(|event| event.kind == kinds::DELETION).take(SAMPLE);
+    let mut absent = Vec::from_iter(notes.chain(deletions));
+    let ids = missing(client, absent.iter().map(|event| event.id).collect()).await?;
+    absent.retain(|event| ids.contains(&event.id));
+    if absent.iter().any(|event| is_note(event)) {
+        return Some(true);
+    }
+
+    let targets = BTreeSet::from_iter(absent.iter().filter_map(|request| first_target(request)));
+    Some(missing(client, targets.clone()).await? != targets)
+}
+
+fn first_target(request: &Event) -> Option<EventId> {
+    request.tag_values("e").find_map(EventId::parse)
 }
 
 fn is_note(event: &Event) -> bool {

@@ -57,7 +57,9 @@ impl<'a> RelayAccount<'a> {
     async fn standing_of(self, entry: &LogEntry) -> Result<Option<Standing>, StoreError> {
         let selection = self.selection;
         let is_profile = selection.settings.context && PROFILE_KINDS.contains(&entry.event.kind);
-        let reason = match selection.choose(entry, unix_now()) {
+        let choice = selection.choose(entry, unix_now());
+        let objection = choice.as_ref().ok().and_then(|chosen| chosen.objection);
+        let reason = match choice {
             Ok(chosen) if chosen.only_as_context => self.why_no_context(entry).await?,
             Ok(_) => None,
             Err(Exclusion::OtherTopic) => return Ok(None),
@@ -77,9 +79,10 @@ impl<'a> RelayAccount<'a> {
 
         Ok(Some(match reason {
             Some(reason) => Standing::NotSelected(reason),
-            None if selection.is_open(entry.seq) => {
-                Standing::Owed { since: self.owed_since(&entry.event) }
-            }
+            None if selection.is_open(entry.seq) => match objection {
+                Some(why) => Standing::Failed(why.to_owned()),
+                None => Standing::Owed { since: self.owed_since(&entry.event) },
+            },
             None if entry.seq <= selection.cursor.known_after => Standing::Unknown,
             None => Standing::Delivered,
         }))

@@ -16,9 +16,12 @@ async fn post(gateway: &Gateway, event: &Event) {
     RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(event).await;
 }
 
-/// Publishes a note, and waits until the gateway has the relay's answer.
 async fn send(gateway: &Gateway, relay: &ScriptedRelay, text: &str) -> Event {
-    let event = note(text);
+    deliver(gateway, relay, note(text)).await
+}
+
+/// Publishes an event, and waits until the gateway has the relay's answer.
+async fn deliver(gateway: &Gateway, relay: &ScriptedRelay, event: Event) -> Event {
     post(gateway, &event).await;
     arrives(relay, &event).await;
     let is_done =
@@ -56,7 +59,7 @@ pub async fn refused_events_are_retried_or_dismissed() -> [Ended; 2] {
     [dismissed, unsent.ends(&gateway).await]
 }
 
-/// The relay is replaced by an empty one, twice.
+/// The relay is replaced by an empty one, and then by one that lacks only a deletion.
 pub async fn lost_events_are_retried_or_dismissed() -> [Ended; 2] {
     let (mut first, mut second, third) = (relay().await, relay().await, relay().await);
     let proxy = CountingProxy::start(&first.url(), None).await;
@@ -71,13 +74,18 @@ pub async fn lost_events_are_retried_or_dismissed() -> [Ended; 2] {
     arrives(&second, &ours).await;
     let retried = lost.ends(&gateway).await;
 
-    send(&gateway, &second, "later").await;
+    let author = Keys::generate();
+    let regretted = deliver(&gateway, &second, events::note(&author, "regretted")).await;
+    let tags: &[&[&str]] = &[&["e", &regretted.id.to_hex()], &["k", "1"]];
+    deliver(&gateway, &second, events::event(&author, 5, "", tags, events::now())).await;
+    third.store(&ours);
+    third.store(&regretted);
     proxy.redirect_to(&third.url());
     second.stop();
     let lost = listed(&gateway, ProblemCode::RelayLostEvents, "bridge", "").await;
     let dismissed = dismiss(lost, &gateway).await;
     let marker = send(&gateway, &third, "marker").await;
-    assert_eq!(third.ids(), events::ids([&marker]));
+    assert_eq!(third.ids(), events::ids([&ours, &regretted, &marker]));
     [retried, dismissed]
 }
 

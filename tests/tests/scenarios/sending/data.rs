@@ -53,8 +53,9 @@ pub async fn restore_into_empty_directory(cell: &mut Cell) {
     next_second().await;
     let between = note("between backup and restore");
     publish(&member.topic_url("town"), &between).await;
+    let owed = cell.event("owed");
     cell.expect(&between, Withheld);
-    next_second().await;
+    cell.expect(&owed, Withheld);
 
     fs::remove_dir_all(cell.gateway.data_dir()).unwrap();
     cell.resume_relay().await;
@@ -65,6 +66,7 @@ pub async fn restore_into_empty_directory(cell: &mut Cell) {
     wait_for_problem(&cell.gateway, "stream_unsent").await;
     run(&cell.gateway, "problem retry stream_unsent bridge").await;
     cell.expect(&between, Sent);
+    cell.expect(&owed, Sent);
     cell.check().await;
 }
 

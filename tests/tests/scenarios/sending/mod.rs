@@ -155,6 +155,10 @@ table! {
         Stream, Running | Stopped, moderation::rejecting_plugin("disable");
         Stream, Running | Stopped, moderation::rejecting_plugin("remove");
     }
+    losing_a_moderator_sends_nothing {
+        Stream, Running,           moderation::drop_moderator();
+        Stream, Running | Stopped, moderation::ban_moderator();
+    }
     #[ignore = "needs faketime"]
     a_month_off_keeps_what_is_owed {
         Inbox,            Stopped, data::month_off();

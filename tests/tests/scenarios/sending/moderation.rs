@@ -1,7 +1,7 @@
 //! Changes that keep events back, and those that must or must not send them later.
 
 use nostr_gateway_tests::events;
-use nostr_sdk::Event;
+use nostr_sdk::{Event, Keys};
 
 use super::{
     cell::{
@@ -95,14 +95,18 @@ pub async fn restore_after(cell: &mut Cell, action: Action) {
     cell.check().await;
 }
 
-/// Lets the cell's user moderate the topic, and report an owed note. Returns the note and the report.
 async fn report(cell: &mut Cell) -> (Event, Event) {
+    report_by(cell, &cell.user.clone()).await
+}
+
+/// Lets a key moderate the topic, and report an owed note. Returns the note and the report.
+async fn report_by(cell: &mut Cell, moderator: &Keys) -> (Event, Event) {
     run(&cell.gateway, "plugin add moderators --grant kv,lookup,hiding,known-authors").await;
-    run(&cell.gateway, &format!("topic moderators town --add {}", cell.user.public_key())).await;
+    run(&cell.gateway, &format!("topic moderators town --add {}", moderator.public_key())).await;
     let reported = cell.write("reported", Withheld).await;
     let tags: &[&[&str]] =
         &[&["e", &reported.id.to_hex(), "spam"], &["p", &reported.pubkey.to_hex()]];
-    let report = events::event(&cell.user, 1_984, "report", tags, cell.now());
+    let report = events::event(moderator, 1_984, "report", tags, cell.now());
 
     cell.publish(&report, Withheld).await;
     wait_until_visible(&cell.gateway.topic_url("town"), &reported, false).await;
@@ -134,6 +138,27 @@ pub async fn hiding_plugin(cell: &mut Cell, verb: &str) {
     cell.check().await;
 
     let output = cell.command(&format!("plugin {verb} moderators")).await;
+    stays_until_released(cell, &reported, &output, "moderators").await;
+}
+
+/// The key goes on moderating another topic.
+pub async fn drop_moderator(cell: &mut Cell) {
+    let (reported, _) = report(cell).await;
+    let key = cell.user.public_key();
+    run(&cell.gateway, "topic join garden").await;
+    run(&cell.gateway, &format!("topic moderators garden --add {key}")).await;
+
+    let output = cell.command(&format!("topic moderators town --remove {key}")).await;
+    stays_until_released(cell, &reported, &output, "moderators").await;
+}
+
+pub async fn ban_moderator(cell: &mut Cell) {
+    let moderator = Keys::generate();
+    let (reported, _) = report_by(cell, &moderator).await;
+    cell.command(&format!("ban {}", moderator.public_key())).await;
+    wait_until_visible(&cell.gateway.topic_url("town"), &reported, true).await;
+
+    let output = run(&cell.gateway, "upstream show bridge").await;
     stays_until_released(cell, &reported, &output, "moderators").await;
 }
 

@@ -129,3 +129,30 @@ async fn the_preview_of_an_edit_changes_nothing() {
     publish(&gateway.topic_url("town"), &ours).await;
     arrives(&relay, &ours).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_and_where_name_what_keeps_a_stream_from_sending() {
+    let (old, new, ours) = (relay().await, relay().await, note("ours"));
+    let gateway = builder("A").start().await;
+    run(&gateway, "topic join garden").await;
+    run(&gateway, &format!("upstream add {} --name out --direction up --topic garden", old.url()))
+        .await;
+    run(&gateway, "upstream pause out").await;
+    publish(&gateway.topic_url("garden"), &ours).await;
+    let check = async |waiting: &str, located: &str| {
+        assert_says(&run(&gateway, "waiting").await, waiting);
+        assert_says(&run(&gateway, &format!("where {}", ours.id)).await, located);
+    };
+
+    run(&gateway, "upstream edit out --kinds 7").await;
+    check("your decision", "no longer selects it").await;
+
+    run(&gateway, "upstream edit out --kinds 1").await;
+    run(&gateway, &format!("upstream edit out --direction down --url {}", new.url())).await;
+    check("which only receives now", &format!("{}: not sent: it is pending", new.url())).await;
+
+    run(&gateway, "upstream edit out --direction up").await;
+    run(&gateway, "upstream resume out").await;
+    arrives(&new, &ours).await;
+    assert!(old.ids().is_empty());
+}

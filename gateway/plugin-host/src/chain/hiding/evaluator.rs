@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use nostr_gateway_pipeline::{
     Context, Direction, LookupBudget,
-    hiding::{Hide, StoredEvent},
+    hiding::{Hide, HidingChange, StoredEvent},
 };
 use nostr_gateway_protocol::Prefix;
 
@@ -104,6 +104,13 @@ impl Evaluator {
             .map(Some)
             .map(hide)
             .collect())
+    }
+
+    /// The change from what the plugin has decided about an event to what it decides now.
+    pub fn change(&self, stored: StoredEvent, new: Vec<Hide>) -> HidingChange {
+        let mut orphaned = stored.hides.clone();
+        orphaned.retain(|hide| self.state.as_ref().is_some_and(|state| state.is_orphaned(hide)));
+        HidingChange { row: stored.row, old: stored.hides, new, orphaned }
     }
 
     fn call(

@@ -8,7 +8,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     Seq, StoreError,
-    hiding::{Hide, HidingChange, Selection, StoredEvent},
+    hiding::{Hide, Selection, StoredEvent},
 };
 use nostr_gateway_protocol::{EventId, PublicKey};
 use parking_lot::MutexGuard;
@@ -156,7 +156,7 @@ impl Pass {
                                 &context_of(&stored),
                             );
                         }
-                        changes.push(HidingChange { row: stored.row, old: stored.hides, new });
+                        changes.push(evaluator.change(stored, new));
                     }
                 }
                 Err(cause) => {

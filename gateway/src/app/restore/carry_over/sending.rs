@@ -48,9 +48,9 @@ impl Merge<'_> {
         if !is_known
             || streams
                 .iter()
-                .any(|stream| stream.doubt.is_some_and(|doubt| doubt.until.seq >= backup_head))
+                .any(|stream| stream.doubt_until.is_some_and(|until| until.seq >= backup_head))
         {
-            store.doubt_fetched_events().await?;
+            store.doubt_earlier_events().await?;
         }
 
         let in_backup = store.sending_streams().await?;

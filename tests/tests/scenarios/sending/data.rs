@@ -63,7 +63,12 @@ pub async fn restore_into_empty_directory(cell: &mut Cell) {
     wait_until_visible(&cell.gateway.url(), &between, true).await;
     cell.check().await;
 
-    wait_for_problem(&cell.gateway, "stream_unsent").await;
+    // A retry sends what is listed by then.
+    let id = between.id.to_hex();
+    assert!(
+        eventually(async || run(&cell.gateway, "upstream show bridge --json").await.contains(&id))
+            .await
+    );
     run(&cell.gateway, "problem retry stream_unsent bridge").await;
     cell.expect(&between, Sent);
     cell.expect(&owed, Sent);

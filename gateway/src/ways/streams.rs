@@ -155,17 +155,20 @@ impl Way for StreamRelays<'_> {
                     saved.store.dropped_ids(selection.relay.clone(), DropState::Open).await?,
                 );
                 owed.is_partial |= !pages.is_done();
-                owed.events.extend(events.iter().map(|OwedEntry { event, is_stopped }| {
-                    OwedEvent {
+
+                for OwedEntry { event, is_stopped } in events {
+                    let relay = selection.relay.clone();
+                    let to = if is_stopped {
+                        Recipient::StoppedBy(relay.stream)
+                    } else {
+                        Recipient::Stream(relay)
+                    };
+                    owed.events.push(OwedEvent {
                         id: event.id,
-                        to: if *is_stopped {
-                            Recipient::StoppedBy(selection.relay.stream.clone())
-                        } else {
-                            Recipient::Stream(selection.relay.clone())
-                        },
-                        since: account.owed_since(event),
-                    }
-                }));
+                        to,
+                        since: account.owed_since(&event),
+                    });
+                }
             }
             Ok(owed)
         }

@@ -29,8 +29,8 @@ pub(super) const JOINED_BEFORE: &str = "SELECT name FROM joins JOIN topics USING
          WHERE seq > ?1 AND seq < ?2 AND event = ?1 ORDER BY seq";
 
 /// The positions of an event's log entries after one.
-pub(super) const POSITIONS: &str =
-    "SELECT ?1 WHERE ?1 > ?2 UNION ALL SELECT seq FROM joins WHERE event = ?1 AND seq > ?2";
+pub(super) const POSITIONS: &str = "SELECT row FROM events WHERE row = ?1 AND row > ?2 \
+         UNION ALL SELECT seq FROM joins WHERE event = ?1 AND seq > ?2";
 pub(crate) const TEXT: &str = "SELECT json FROM events WHERE row = ?1";
 
 /// Prefix of the saved origin in the log entry with which a local event becomes public.

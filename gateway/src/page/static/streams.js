@@ -115,7 +115,10 @@ export function streamsCard({ overview, refresh }) {
 		const remove = async () =>
 			confirm(
 				`Remove ${name}?`,
-				stack("This takes the stream out of the configuration. The events that it has brought stay.", await preview("upstream_remove", { name })),
+				stack(
+					"This takes the stream out of the configuration. The events that it has brought stay.",
+					await preview("upstream_remove", { name }),
+				),
 				"Remove",
 				() => command("upstream_remove", { name }).then(refresh),
 			);

@@ -11,6 +11,10 @@ use rusqlite::{Connection, OptionalExtension, Row};
 const MAX_REASON: usize = 200;
 const MAX_LISTED: u32 = 100;
 
+/// An SQL condition. An event that was deleted or replaced since is no problem, and limits report their own removals.
+const IS_STORED: &str = "EXISTS (SELECT 1 FROM events \
+    WHERE substr(events.id, 1, 8) = substr(upstream_dropped.id, 1, 8) AND events.id = upstream_dropped.id)";
+
 const CAUSES: [DropCause; 3] = [DropCause::Failed, DropCause::Lost, DropCause::Withheld];
 const STATES: [DropState; 3] = [DropState::Open, DropState::Retry, DropState::Dismissed];
 
@@ -107,8 +111,11 @@ pub(super) fn ids(
     of: &StreamRelay,
     state: DropState,
 ) -> rusqlite::Result<Vec<EventId>> {
-    let sql = "SELECT id FROM upstream_dropped WHERE stream = ?1 AND url = ?2 AND state = ?3 ORDER BY number";
-    let mut select = connection.prepare_cached(sql)?;
+    let sql = format!(
+        "SELECT id FROM upstream_dropped WHERE stream = ?1 AND url = ?2 AND state = ?3 \
+         AND (state <> 'open' OR {IS_STORED}) ORDER BY number"
+    );
+    let mut select = connection.prepare_cached(&sql)?;
     select
         .query_map((&of.stream, &of.url, state_name(state)), |row| row.get(0).map(EventId))?
         .collect()
@@ -116,13 +123,15 @@ pub(super) fn ids(
 
 pub(super) fn summaries(connection: &Connection) -> rusqlite::Result<Vec<DropSummary>> {
     // With `min`, SQLite takes the other columns from that row.
-    let sql = "SELECT *, min(number), count(*) AS events FROM upstream_dropped WHERE state = 'open' \
-               GROUP BY stream, url, cause, reason ORDER BY events DESC";
+    let sql = format!(
+        "SELECT *, min(number), count(*) AS events FROM upstream_dropped WHERE state = 'open' AND {IS_STORED} \
+         GROUP BY stream, url, cause, reason ORDER BY events DESC"
+    );
     let summary = |row: &Row<'_>| {
         let events = row.get::<_, i64>("events")?.cast_unsigned();
         Ok(DropSummary { stream: row.get("stream")?, events, oldest: read(row)? })
     };
-    connection.prepare_cached(sql)?.query_map([], summary)?.collect()
+    connection.prepare_cached(&sql)?.query_map([], summary)?.collect()
 }
 
 pub(super) fn resolve(

@@ -36,7 +36,16 @@ async fn saving_a_stream_does_not_move_the_cursor_of_its_sender() {
 async fn dropped_events_are_bounded_and_end_when_the_relay_has_them() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir).await;
-    let id = |n: u64| EventId(n.to_be_bytes().repeat(4).try_into().unwrap());
+
+    // The others stand for events that were deleted since.
+    let note = |n| Author::new(1).verified(n, 1, &[], "");
+    for n in 49..53 {
+        write(&store, &note(n), &[]).await;
+    }
+    let id = |n: u64| match n {
+        49..53 => note(n).id,
+        _ => EventId(n.to_be_bytes().repeat(4).try_into().unwrap()),
+    };
     let event = |n| DroppedEvent {
         url: "wss://a".into(),
         id: id(n),
@@ -54,7 +63,8 @@ async fn dropped_events_are_bounded_and_end_when_the_relay_has_them() {
     let answers = Answers { dropped: Vec::new(), accepted: vec![id(50)] };
     store.save_answers(relay("sync"), None, answers).await.unwrap();
     let [summary] = &store.drop_summaries().await.unwrap()[..] else { panic!() };
-    assert_eq!((summary.events, summary.oldest.at), (9_999, 51));
+    assert_eq!((summary.events, summary.oldest.at), (2, 51));
+    assert_eq!(store.dropped_ids(relay("s"), DropState::Open).await.unwrap(), [id(51), id(52)]);
 
     store.resolve_dropped("s".into(), DropCause::Failed, DropState::Retry).await.unwrap();
     assert!(store.drop_summaries().await.unwrap().is_empty());

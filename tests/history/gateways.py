@@ -119,6 +119,7 @@ class Gateway:
         self.running_since = 0.0
         # Whether its process has had a visitor through a tunnel on the port for local programs.
         self.has_seen_tunnel = False
+        self.has_lost_machine = False
         # Whether it has heard of the friends' removal. Only the loss of its data directory may undo that.
         self.is_informed = False
         self.shown_while_hidden: set[str] = set()

@@ -119,6 +119,7 @@ def start_on_new_machine(world: World, at: Gateway) -> None:
     set_policy(at, at.rules.policy)
     losses.record_restore(world, at, is_in_place=False)
     at.run("restore", at.home / "backup")
+    at.has_lost_machine = True
     losses.take_inventory(world, at, "after a restore on a new machine")
     world.start(at)
     world.log(f"restore on a new machine, with {at.rules}", at)

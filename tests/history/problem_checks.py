@@ -150,6 +150,13 @@ def unlisted_removal(world: World) -> Iterator[Case]:
             yield Case("topic_not_accepted" in codes, f"the removed {at} lists {codes or 'nothing'}")
 
 
+def has_evicted_unsent(world: World, at: Gateway) -> bool:
+    """Whether a retention rule has removed an event that `where` names as unsent. Only a dismissal ends that problem."""
+    stored = at.export() if at.evicted_kinds else {}
+    evicted = (event for event in world.events if event.kind in at.evicted_kinds and event.id not in stored)
+    return any("a limit has removed it before" in locate(at, event.id).error for event in evicted)
+
+
 def stale_problem(world: World) -> Iterator[Case]:
     """A healed gateway lists no problem, unless the cause remains.
 
@@ -161,6 +168,8 @@ def stale_problem(world: World) -> Iterator[Case]:
         listed = {(problem.code, problem.subject) for problem in list_problems(at)}
         may_remain = {"answers_waiting": is_paused, "tunnel_detected": at.has_seen_tunnel}
         may_remain["target_missing"] = bool(orphans(world, at))
+        if any(code == "unsent_removed" for code, _ in listed):
+            may_remain["unsent_removed"] = has_evicted_unsent(world, at)
         # Each recovery of the admin removes a member, too, and the limit for others' files stays small.
         may_remain["files_orphaned"] = bool(world.old_invites) or world.has_removed_friends
         may_remain["files_missing"] = any(digest not in world.keepers and not at.has_file(digest) for digest in world.files)

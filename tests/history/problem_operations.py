@@ -177,6 +177,15 @@ def problem_dismiss(world: World, _: Gateway, dice: Random) -> bool:
     return bool(notes)
 
 
+def send_after_restore(world: World) -> None:
+    """Runs the command that a restore on a new machine prints, for the streams that have stopped events since."""
+    for at in (at for at in world.gateways if at.has_lost_machine):
+        for problem in json.loads(at.run("problem", "list", "--json"))["problems"]:
+            if problem["code"] == "stream_unsent" and "a restore or a repair" in problem["effect"]:
+                exit_code = at.attempt("problem", "retry", problem["code"], problem["subject"]).returncode
+                world.log(f"problem retry stream_unsent: exit code {exit_code}", at)
+
+
 def before_healing(world: World) -> None:
     """Asks the running gateways while the faults last."""
     for at in world.gateways:

@@ -11,6 +11,7 @@ from faulty_relay import HITS
 from gateways import Key
 from losses import count_exemptions
 from operations import publish_follows
+from problem_operations import send_after_restore
 from snapshot import Case, Snapshot
 from world import World
 
@@ -44,6 +45,7 @@ def evaluate(world: World, some: Sequence[Callable[[Subject], Iterator[Case]]], 
 def await_agreement(world: World, earlier: Snapshot) -> Findings:
     started_at, found = time.monotonic(), {}
     while True:
+        send_after_restore(world)
         elapsed, now = time.monotonic() - started_at, Snapshot(world, earlier)
         found.update(evaluate(world, ALWAYS, now))
         pending = evaluate(world, list(EVENTUALLY), now)
@@ -62,6 +64,7 @@ def await_agreement(world: World, earlier: Snapshot) -> Findings:
 def await_no_problems(world: World, timeout: float) -> Findings:
     deadline = time.monotonic() + timeout
     while (found := evaluate(world, problem_checks.HEALED, world)) and time.monotonic() < deadline:
+        send_after_restore(world)
         time.sleep(POLL_INTERVAL)
     return found
 

@@ -272,6 +272,7 @@ def crossings(now: Snapshot, is_down: bool) -> Iterator[Case]:
         if event.parent and event.parent in notes:
             is_live = event.created_at < event.parent.created_at + LIVE_WINDOW
             posts |= {event} if (is_live if event.origin == RELAY else event in inside) else set()
+    posts = {post for post in posts if not now.predates_stream(now.world.bridge, post)}
     for event in posts.union(*(profiles(post, events) for post in posts)):
         if (event.origin == RELAY) == is_down:
             has_crossed = event in (inside if is_down else outside)

@@ -33,7 +33,7 @@ def unsent(now: Snapshot) -> Iterator[Case]:
     """The stream sends the selected notes of its topic, also those that were hidden for a time."""
     at = now.world.sender
     for note in selected_notes(now):
-        if note.origin != FAULTY_RELAY and note in now.inside[at, at.topics[0]]:
+        if note.origin != FAULTY_RELAY and note in now.inside[at, at.topics[0]] and not now.predates_stream(at, note):
             yield Case(note.id in now.world.faulty.events, f"the stream has not sent {note}", note, [at])
 
 

@@ -31,6 +31,7 @@ def begin(world: World) -> None:
     world.publish(at, at.owner, RELAY_LIST, at.topics[0], [["r", URL]])
     flags = ["--context", "--direction=both", "--topic", at.topics[0], "--filter", json.dumps({"#t": [FAULTY_HASHTAG]})]
     at.run("upstream", "add", URL, "--name", STREAM, *flags)
+    at.sending_since = at.now()
     world.log(f"bridges the faulty relay and {at.topics[0]}", at)
     backup(world, at, Random(world.seed))
 

@@ -120,6 +120,8 @@ class Gateway:
         # Whether its process has had a visitor through a tunnel on the port for local programs.
         self.has_seen_tunnel = False
         self.has_lost_machine = False
+        # When its stream began to send, by its own clock.
+        self.sending_since = 0
         # Whether it has heard of the friends' removal. Only the loss of its data directory may undo that.
         self.is_informed = False
         self.shown_while_hidden: set[str] = set()

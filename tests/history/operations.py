@@ -317,6 +317,7 @@ def add_bridge(world: World, dice: Random) -> None:
         function(world, world.bridge, dice)
     flags = ["--context", "--direction=both", "--topic", world.bridged_topic, "--filter", json.dumps({"#t": [HASHTAG]})]
     world.bridge.run("upstream", "add", world.relay_url, *flags)
+    world.bridge.sending_since = world.bridge.now()
     world.log(f"bridges the relay and {world.bridged_topic}", world.bridge)
 
 

@@ -4,7 +4,7 @@ from typing import Iterator, NamedTuple, Optional, Sequence
 
 from gateways import Gateway
 from losses import may_evict
-from model import PRIVATE_TOPICS, Event, may_be_gone
+from model import FAULTY_RELAY, POSTS, PRIVATE_TOPICS, RELAY, Event, may_be_gone
 from world import World
 
 
@@ -66,6 +66,11 @@ class Snapshot:
     def may_skip(self, at: Gateway, event: Event) -> bool:
         """Whether a stream or the routing of context may have left it out."""
         return event.id in at.shown_again or self.may_withhold(at, event)
+
+    def predates_stream(self, at: Gateway, event: Event) -> bool:
+        """Whether another gateway has dated a post before this one's stream began, as with a clock that is behind."""
+        is_from_peer = event.origin not in (at.name, RELAY, FAULTY_RELAY)
+        return event.kind in POSTS and is_from_peer and event.created_at < at.sending_since
 
     def may_withhold(self, at: Gateway, event: Event) -> bool:
         """Whether a stream that selects it need not send it."""

@@ -209,6 +209,8 @@ def recover_admin(world: World, _: Gateway, dice: Random) -> bool:
         losses.drop(at, world.events, Loss.MACHINE)
         at.rules, at.joined, at.rights = Rules(), {at.topics[0], PRIVATE_TOPIC}, Rights(known=at.rights.known)
         world.start(at)
+        # Without data, its stream is a new one.
+        at.sending_since = at.now()
         at.run("topic", "import-admin", world.admin_key, "--link", world.laptop.run("topic", "link", "global").strip())
         assert at.membership()["paused"], f"{at} sends before its operator has confirmed the members"
         world.publish(at, at.owner, NOTE, PRIVATE_TOPIC)

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::{
     GATEWAY,
     clients::Author,
-    ledger::{Accepted, Ledger},
+    ledger::{Accepted, Fate, Ids, Ledger, MAX_REACTIONS},
     tables::{self, PROMISES},
 };
 
@@ -57,4 +57,25 @@ async fn damage_is_detected() {
     bytes[middle..middle + 4_096].fill(0xA5);
     fs::write(&database, bytes).unwrap();
     assert!(!tables::read(&database).problems.is_empty());
+}
+
+#[test]
+fn retention_explains_only_the_reactions_that_it_may_remove() {
+    let newest = MAX_REACTIONS as u64;
+    for (ledger, missing, is_loss) in [
+        (Ledger::default(), vec![0], false),
+        (Ledger::default(), vec![newest], true),
+        (Ledger::default(), vec![0, 1], true),
+        (Ledger::with_neighbor(), vec![0], false),
+        (Ledger::with_neighbor(), vec![newest], false),
+        (Ledger::with_neighbor(), vec![0, newest], true),
+    ] {
+        // One more than the limit, each with its date as its id.
+        (0..=newest).for_each(|date| ledger.sent(date.to_string(), date, Fate::Reaction));
+        let accepted = Ids::from_iter((0..=newest).map(|date| date.to_string()));
+        let held = &accepted - &missing.iter().map(u64::to_string).collect();
+
+        let problems = ledger.problems(&held, &accepted, newest);
+        assert_eq!(!problems.is_empty(), is_loss, "without {missing:?}: {problems:?}");
+    }
 }

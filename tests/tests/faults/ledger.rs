@@ -17,7 +17,7 @@ pub type Ids = HashSet<String>;
 pub enum Fate {
     /// Kept, unless its author deletes it.
     Note,
-    /// Removed when there are [`MAX_REACTIONS`] newer ones.
+    /// Removed when there are [`MAX_REACTIONS`] others that are newer, or still owed to a neighbor.
     Reaction,
     /// Removed at this time (NIP-40), in Unix seconds.
     Expiring(u64),
@@ -37,9 +37,13 @@ pub struct Entry {
     pub fate: Fate,
 }
 
-/// All events that were sent to any gateway of a test, by id.
+/// All events that were sent to any gateway of a test.
 #[derive(Default)]
-pub struct Ledger(Mutex<HashMap<String, Entry>>);
+pub struct Ledger {
+    /// By id.
+    entries: Mutex<HashMap<String, Entry>>,
+    has_neighbor: bool,
+}
 
 /// The events that one gateway has accepted.
 #[derive(Default)]
@@ -57,12 +61,17 @@ impl Accepted {
 }
 
 impl Ledger {
+    /// For a gateway whose topics have another member, so that it can owe events.
+    pub fn with_neighbor() -> Self {
+        Self { has_neighbor: true, ..Self::default() }
+    }
+
     pub fn sent(&self, id: String, created_at: u64, fate: Fate) {
         self.entries().insert(id, Entry { created_at, fate });
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
-        self.0.lock().unwrap()
+        self.entries.lock().unwrap()
     }
 
     /// The given ids that nothing may have removed, sorted.
@@ -82,6 +91,15 @@ impl Ledger {
         let entries = self.entries();
         let removals = Removals::of(&entries);
         let versions = Versions::of(&entries, held);
+
+        // Retention never goes below its limit. It takes owed events last, and which those are depends on the moment of
+        // the last reconciliation. So the order is known only without a neighbor.
+        let stored = held.iter().filter_map(|id| entries.get(id));
+        let is_full = stored.filter(|entry| entry.fate == Fate::Reaction).count() >= MAX_REACTIONS;
+        let may_be_evicted = |created_at| {
+            is_full && (self.has_neighbor || removals.reactions_since(created_at) > MAX_REACTIONS)
+        };
+
         let mut problems: Vec<String> = held
             .iter()
             .filter(|id| !entries.contains_key(*id))
@@ -98,7 +116,7 @@ impl Ledger {
                 }
                 Fate::Ephemeral => None,
                 _ if is_held || removals.ids.contains(id.as_str()) => None,
-                Fate::Reaction if removals.reactions_since(*created_at) > MAX_REACTIONS => None,
+                Fate::Reaction if may_be_evicted(*created_at) => None,
                 Fate::Expiring(at) if *at <= now => None,
                 Fate::Version(address)
                     if versions.has_newer(address, *created_at, id)

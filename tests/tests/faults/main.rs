@@ -27,7 +27,7 @@ use random::Random;
 
 static GATEWAY: nostr_gateway_tests::GatewayBinary = nostr_gateway_tests::gateway_binary!();
 
-/// A gateway in the topic `town` that keeps the newest [`MAX_REACTIONS`] events of kind 7.
+/// A gateway in the topic `town` that keeps [`MAX_REACTIONS`] events of kind 7.
 fn gateway(binary: &str, name: &str) -> GatewayBuilder {
     let reactions = format!("[[retention]]\nkinds = [7]\nmax_events = {MAX_REACTIONS}");
     // Old events on `/` would be local copies, which retention removes first, whatever their age.

@@ -80,7 +80,7 @@ impl Town {
                 .set("sync", "interval_s", "5")
                 .set("discovery", "peers", &peers),
             b,
-            ledger: Ledger::default(),
+            ledger: Ledger::with_neighbor(),
             accepted: Default::default(),
             authors: (0..PUBLISHERS + 2).map(|_| Author::new(random.fork())).collect(),
             endpoint,

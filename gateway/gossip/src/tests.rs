@@ -283,6 +283,10 @@ impl EventReader for MemoryLog {
         0
     }
 
+    fn oldest_owed(&self, _: TopicName) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
+        async { Ok(None) }.boxed()
+    }
+
     fn version(&self, topic: &TopicName) -> u64 {
         let held = self.entries().iter().filter(|e| e.topic.as_ref() == Some(topic)).count();
         let gone = self.gone.lock().iter().filter(|gone| gone.0 == *topic).count();

@@ -428,6 +428,9 @@ pub trait EventReader: Send + Sync + 'static {
     /// Retention removes events in [`TopicPart::Rest`] of the topic that are older than this Unix time.
     fn kept_since(&self, topic: &TopicName) -> u64;
 
+    /// The `created_at` of the oldest event before [`Self::kept_since`] that the topic still owes to its members.
+    fn oldest_owed(&self, topic: TopicName) -> BoxFuture<'_, Result<Option<u64>, StoreError>>;
+
     /// Like [`Self::kept_since`], for the events of streams, which limits remove earlier.
     fn streams_since(&self, topic: &TopicName) -> u64 {
         self.kept_since(topic)

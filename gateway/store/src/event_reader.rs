@@ -18,7 +18,7 @@ use nostr_gateway_sys::clock::unix_now;
 use rusqlite::Connection;
 use tokio::sync::watch;
 
-use crate::{Store, query, read, read::reader_pool::TimeSlice};
+use crate::{Store, query, read, read::reader_pool::TimeSlice, sending::owed};
 
 impl EventReader for Store {
     fn head(&self) -> watch::Receiver<Seq> {
@@ -202,6 +202,15 @@ impl EventReader for Store {
 
     fn kept_since(&self, topic: &TopicName) -> u64 {
         self.retention_filter.open_since(topic, unix_now())
+    }
+
+    fn oldest_owed(&self, topic: TopicName) -> BoxFuture<'_, Result<Option<u64>, StoreError>> {
+        match self.kept_since(&topic) {
+            0 => Box::pin(async { Ok(None) }),
+            before => self.query_on(&self.readers.comparisons, None, move |connection, _| {
+                Ok(owed::oldest_unconfirmed(connection, &topic, before)?)
+            }),
+        }
     }
 
     fn streams_since(&self, topic: &TopicName) -> u64 {

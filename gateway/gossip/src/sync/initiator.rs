@@ -123,10 +123,10 @@ impl SyncContext {
             receive,
         };
         let local = self.state(topic_sync.topic());
-        let (window, all) = (self.window(topic_sync), self.spans(topic_sync.topic()));
+        let all = self.spans(topic_sync.topic());
         // The peer's wishes are not known yet. If both sides offer their history, neither fetches it.
         let offers_history = deep && self.has_history_for(topic_sync, peer, all).await?;
-        let spans = if offers_history { all } else { window.limit(all) };
+        let (window, spans) = self.coverage(topic_sync, offers_history).await?;
         talk.send
             .write_all(&encode_opening(RECONCILE, topic_sync.state.wire_name()))
             .await
@@ -144,7 +144,7 @@ impl SyncContext {
             return Err(SyncError::PeerOverBudget);
         }
         topic_sync.note_state(peer, remote);
-        let since = window.since(TopicPart::Rest);
+        let since = self.window(topic_sync).since(TopicPart::Rest);
         topic_sync.update_watchers(peer, |progress| progress.since = (since > 0).then_some(since));
         let mut report = SessionReport::default();
         let whole = topic_sync.state.pause().is_none();

@@ -199,7 +199,6 @@ impl ResponderSession<'_> {
         gained: &ReceivedCounter<'_>,
     ) -> Result<(FetchTotals, bool), SyncError> {
         let context = self.sync_context;
-        let (window, all) = (context.window(topic_sync), context.spans(topic_sync.topic()));
         let mut state = context.state(topic_sync.topic());
         topic_sync.note_state(peer, remote_state);
         if !context.may_fetch(topic_sync, peer) {
@@ -209,7 +208,7 @@ impl ResponderSession<'_> {
             return Err(SyncError::OverBudget);
         }
         let offers_history = context.has_history_for(topic_sync, peer, remote).await?;
-        let spans = if offers_history { all } else { window.limit(all) };
+        let (window, spans) = context.coverage(topic_sync, offers_history).await?;
         // A state that never recurs makes the peer compare again, until it accepts those events.
         let has_early_events = context.has_early_events(topic_sync.topic(), spans, remote).await?;
         if has_early_events {

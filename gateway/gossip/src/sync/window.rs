@@ -88,6 +88,25 @@ impl SyncContext {
         }
     }
 
+    /// The window and the spans of one reconciliation. Events before the window are offered, but not fetched.
+    pub async fn coverage(
+        &self,
+        topic_sync: &TopicSyncState,
+        offers_history: bool,
+    ) -> Result<(Window, [Span; 3]), SyncError> {
+        let mut window = self.window(topic_sync);
+        let all = self.spans(topic_sync.topic());
+        let mut spans = if offers_history { all } else { window.limit(all) };
+
+        // Limits take owed events last, so their cutoff can pass some. This reconciliation will confirm those too.
+        if let Some(oldest) = self.start.reader.oldest_owed(topic_sync.topic().clone()).await? {
+            let rest = usize::from(TopicPart::Rest.number());
+            window.since[rest] = window.since[rest].max(spans[rest].from);
+            spans[rest].from = spans[rest].from.min(oldest);
+        }
+        Ok((window, spans))
+    }
+
     /// The time of each part in which events are fetched.
     pub fn fetched_spans(&self, topic_sync: &TopicSyncState) -> [Span; 3] {
         self.window(topic_sync).limit(self.spans(topic_sync.topic()))

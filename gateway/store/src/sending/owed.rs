@@ -124,6 +124,29 @@ fn unconfirmed_topics(connection: &Connection, row: i64) -> rusqlite::Result<Vec
     connection.prepare_cached(UNCONFIRMED_TOPICS)?.query_map([row], |row| row.get(0))?.collect()
 }
 
+/// The earliest `created_at` before a Unix time among the ordinary events that a topic owes.
+pub(crate) fn oldest_unconfirmed(
+    connection: &Connection,
+    topic: &TopicName,
+    before: u64,
+) -> rusqlite::Result<Option<u64>> {
+    let mut candidates = connection.prepare_cached(
+        "SELECT event, created_at FROM topics CROSS JOIN memberships USING (topic) \
+         WHERE name = ?1 AND confirmed NOT NULL AND part = 2 AND created_at < ?2 \
+         AND (event > confirmed OR EXISTS (SELECT 1 FROM joins WHERE event = memberships.event AND seq > confirmed)) \
+         ORDER BY created_at",
+    )?;
+    let mut rows = candidates.query((topic.as_str(), before.cast_signed()))?;
+
+    while let Some(found) = rows.next()? {
+        let (row, created_at): (i64, i64) = found.try_into()?;
+        if unconfirmed_topics(connection, row)?.iter().any(|name| name == topic.as_str()) {
+            return Ok(Some(created_at.cast_unsigned()));
+        }
+    }
+    Ok(None)
+}
+
 fn is_owed(
     connection: &Connection,
     selection: &PublishSelection,

@@ -9,6 +9,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{EventId, Filter, test_events::Author};
 
 use super::{open, topic, write};
+use crate::sending::owed::oldest_unconfirmed;
 
 fn relay(stream: &str) -> StreamRelay {
     StreamRelay { stream: stream.into(), url: "wss://a".into() }
@@ -85,5 +86,30 @@ async fn a_reconciliation_of_recent_events_confirms_no_older_one() {
             store.change(|_| Ok(0)).await.unwrap();
             assert_eq!(store.unconfirmed_in_topic(topic(name), 9).await.unwrap().len(), owed);
         }
+    }
+}
+
+#[tokio::test]
+async fn the_oldest_owed_event_is_found_in_each_of_its_topics() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    for name in ["a", "b"] {
+        for created_at in [500, 2_000, 1_000] {
+            write(&store, &Author::new(1).verified(created_at, 1, &[], ""), &[name]).await;
+        }
+    }
+
+    let database = crate::open::reader(&dir.path().join("gateway.db")).unwrap();
+    for (name, confirmed, before, oldest) in [
+        ("a", 0, 3_000, Some(500)),
+        ("a", 1, 3_000, Some(1_000)),
+        ("a", 1, 1_000, None),
+        ("a", 3, 3_000, None),
+        ("b", 4, 3_000, Some(1_000)),
+        ("b", 6, 3_000, None),
+    ] {
+        store.confirm_topic(topic(name), confirmed, 0);
+        store.change(|_| Ok(0)).await.unwrap();
+        assert_eq!(oldest_unconfirmed(&database, &topic(name), before).unwrap(), oldest);
     }
 }

@@ -109,6 +109,7 @@ impl<T: EventReader> EventReader for Instantaneous<T> {
         stored_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         topic_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         topic_log(topic: TopicName, max: usize) -> Vec<nostr_gateway_protocol::private::mailbox::LoggedEvent>;
+        oldest_owed(topic: TopicName) -> Option<u64>;
         expired_versions(topic: TopicName, ids: Vec<EventId>) -> Vec<Event>;
         discarded_ids(topic: TopicName, ids: Vec<EventId>) -> Vec<(u64, EventId)>;
     }

@@ -303,7 +303,8 @@ impl Cell {
         readable(&mut client, &self.events).await
     }
 
-    async fn compare(&mut self) {
+    /// Waits for all that is meant, and checks that nothing else has arrived by then.
+    pub async fn compare(&mut self) {
         let select = |received: &[String], fate: Fate, is_received: bool| {
             let events = self.events.iter().filter(|event| {
                 self.fates[&event.id] == fate

@@ -141,6 +141,20 @@ pub async fn limit_above_owed(cell: &mut Cell) {
     cell.check().await;
 }
 
+/// A limit for all kinds removes an event that is newer than an owed one, so the gateway no longer fetches that time.
+/// The member returns under this limit, and without a relay for mail.
+pub async fn limit_passes_owed(cell: &mut Cell, topic: &str) {
+    let old = cell.sign("old and owed", cell.now() - 300);
+    cell.publish(&old, Sent).await;
+    cell.gateway.stop().await;
+    cell.append(&format!("[[retention]]\ntopic = '{topic}'\nmax_events = 2\n"));
+    cell.gateway.resume().await;
+    wait_until_visible(&cell.url_of(&cell.gateway), &cell.event("delivered"), false).await;
+
+    cell.peer.as_mut().unwrap().resume().await;
+    cell.compare().await;
+}
+
 /// In `Running`, the machine sleeps: the time of day jumps, and the monotonic clock does not.
 pub async fn month_off(cell: &mut Cell) {
     let clock = cell.gateway.config_file().with_file_name("clock");

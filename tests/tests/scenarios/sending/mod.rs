@@ -126,6 +126,10 @@ table! {
         Stream,           Stopped, data::limit_above_owed();
         Topic,            Stopped, data::limit_above_owed();
     }
+    a_member_gets_what_a_limit_has_passed_over {
+        Mail,             Stopped, data::limit_passes_owed("den");
+        Topic,            Stopped, data::limit_passes_owed("town");
+    }
     a_ban_cancels_sending_and_says_so {
         Inbox,  Running | Stopped, moderation::destroy(Ban);
         Mail,   Running | Stopped, moderation::destroy(Ban);

@@ -10,7 +10,7 @@ use crate::{
     GATEWAY,
     clients::Author,
     ledger::{Accepted, Fate, Ids, Ledger, MAX_REACTIONS},
-    tables::{self, PROMISES},
+    tables::{self, Found, PROMISES},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,20 +62,26 @@ async fn damage_is_detected() {
 #[test]
 fn retention_explains_only_the_reactions_that_it_may_remove() {
     let newest = MAX_REACTIONS as u64;
-    for (ledger, missing, is_loss) in [
-        (Ledger::default(), vec![0], false),
-        (Ledger::default(), vec![newest], true),
-        (Ledger::default(), vec![0, 1], true),
-        (Ledger::with_neighbor(), vec![0], false),
-        (Ledger::with_neighbor(), vec![newest], false),
-        (Ledger::with_neighbor(), vec![0, newest], true),
+    let ids = |dates: &[u64]| Ids::from_iter(dates.iter().map(u64::to_string));
+
+    // The reactions that are missing, and those that are recorded as evicted.
+    for (ledger, missing, evicted, is_loss) in [
+        (Ledger::default(), vec![0], vec![0], false),
+        (Ledger::default(), vec![newest], vec![newest], true),
+        (Ledger::default(), vec![0, 1], vec![0, 1], true),
+        (Ledger::with_neighbor(), vec![0], vec![0], false),
+        (Ledger::with_neighbor(), vec![0], vec![], true),
+        (Ledger::with_neighbor(), vec![newest], vec![newest], false),
+        (Ledger::with_neighbor(), vec![newest], vec![], true),
+        (Ledger::with_neighbor(), vec![0, newest], vec![0, newest], true),
     ] {
         // One more than the limit, each with its date as its id.
         (0..=newest).for_each(|date| ledger.sent(date.to_string(), date, Fate::Reaction));
         let accepted = Ids::from_iter((0..=newest).map(|date| date.to_string()));
-        let held = &accepted - &missing.iter().map(u64::to_string).collect();
+        let held = &accepted - &ids(&missing);
+        let found = Found { held, evicted: ids(&evicted), problems: Vec::new() };
 
-        let problems = ledger.problems(&held, &accepted, newest);
-        assert_eq!(!problems.is_empty(), is_loss, "without {missing:?}: {problems:?}");
+        let problems = ledger.problems(&found, &accepted, newest);
+        assert_eq!(!problems.is_empty(), is_loss, "{missing:?}, {evicted:?}: {problems:?}");
     }
 }

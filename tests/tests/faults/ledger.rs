@@ -6,6 +6,8 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
+use crate::tables::Found;
+
 /// Retention keeps this many events of kind 7.
 pub const MAX_REACTIONS: usize = 150;
 
@@ -87,17 +89,24 @@ impl Ledger {
 
     /// Compares the stored events with the accepted ones. `now` is in Unix seconds. An event without an
     /// answer may have taken effect, so it can explain the absence of others.
-    pub fn problems(&self, held: &Ids, accepted: &Ids, now: u64) -> Vec<String> {
+    pub fn problems(&self, found: &Found, accepted: &Ids, now: u64) -> Vec<String> {
+        let Found { held, evicted, .. } = found;
         let entries = self.entries();
         let removals = Removals::of(&entries);
         let versions = Versions::of(&entries, held);
 
-        // Retention never goes below its limit. It takes owed events last, and which those are depends on the moment of
-        // the last reconciliation. So the order is known only without a neighbor.
+        // Retention never goes below its limit.
         let stored = held.iter().filter_map(|id| entries.get(id));
         let is_full = stored.filter(|entry| entry.fate == Fate::Reaction).count() >= MAX_REACTIONS;
-        let may_be_evicted = |created_at| {
-            is_full && (self.has_neighbor || removals.reactions_since(created_at) > MAX_REACTIONS)
+
+        // It takes owed events last, and which those are depends on the moment of the last reconciliation. So with a
+        // neighbor, only the record of an eviction tells it from a lost commit.
+        let is_evicted = |id, created_at| {
+            if self.has_neighbor {
+                evicted.contains(id)
+            } else {
+                removals.reactions_since(created_at) > MAX_REACTIONS
+            }
         };
 
         let mut problems: Vec<String> = held
@@ -116,7 +125,7 @@ impl Ledger {
                 }
                 Fate::Ephemeral => None,
                 _ if is_held || removals.ids.contains(id.as_str()) => None,
-                Fate::Reaction if may_be_evicted(*created_at) => None,
+                Fate::Reaction if is_full && is_evicted(id, *created_at) => None,
                 Fate::Expiring(at) if *at <= now => None,
                 Fate::Version(address)
                     if versions.has_newer(address, *created_at, id)

@@ -129,9 +129,12 @@ pub const PROMISES: [Promise; 15] = [
 ];
 
 /// The content of a database.
+#[derive(Default)]
 pub struct Found {
     /// Ids of the stored events.
     pub held: Ids,
+    /// Ids that retention or expiry has recorded, in the commit that removed their events.
+    pub evicted: Ids,
     /// Failures of SQLite's integrity check and violated invariants.
     pub problems: Vec<String>,
 }
@@ -140,7 +143,7 @@ pub struct Found {
 pub fn problems(data_dir: &Path, ledger: &Ledger, accepted: &Ids) -> Vec<String> {
     let copy = copy(data_dir);
     let found = read(&copy.path().join("gateway.db"));
-    let lost = ledger.problems(&found.held, accepted, events::now());
+    let lost = ledger.problems(&found, accepted, events::now());
     found.problems.into_iter().chain(lost).collect()
 }
 
@@ -171,8 +174,8 @@ pub fn copy(data_dir: &Path) -> TempDir {
 /// Reads and checks a database that no other process uses.
 pub fn read(database: &Path) -> Found {
     try_read(database).unwrap_or_else(|error| Found {
-        held: Ids::new(),
         problems: vec![format!("the database cannot be read: {error}")],
+        ..Found::default()
     })
 }
 
@@ -191,7 +194,7 @@ fn try_read(database: &Path) -> rusqlite::Result<Found> {
     let complete = connection.query_row(complete, [], |_| Ok(())).optional()?.is_some()
         && connection.prepare("SELECT 1 FROM state WHERE name = 'requests'")?.exists([])?;
     if !complete {
-        return Ok(Found { held: Ids::new(), problems });
+        return Ok(Found { problems, ..Found::default() });
     }
     for Promise { broken, query, .. } in &PROMISES {
         let rows: i64 = connection.query_row(query, [], |row| row.get(0))?;
@@ -199,7 +202,13 @@ fn try_read(database: &Path) -> rusqlite::Result<Found> {
             problems.push(format!("{broken}: {rows} rows"));
         }
     }
-    let mut ids = connection.prepare("SELECT lower(hex(id)) FROM events")?;
-    let held = ids.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?;
-    Ok(Found { held, problems })
+
+    let held = ids(&connection, "SELECT lower(hex(id)) FROM events")?;
+    // Causes 6 and 8 are the evictions.
+    let evicted = ids(&connection, "SELECT lower(hex(id)) FROM gone WHERE cause & 15 IN (6, 8)")?;
+    Ok(Found { held, evicted, problems })
+}
+
+fn ids(connection: &Connection, query: &str) -> rusqlite::Result<Ids> {
+    connection.prepare(query)?.query_map([], |row| row.get(0))?.collect()
 }

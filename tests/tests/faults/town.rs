@@ -226,7 +226,7 @@ impl Prepared {
                 assert!(self.file.exists() || !has_succeeded, "there is no backup");
                 if self.file.exists() {
                     let found = tables::read(&self.file);
-                    let lost = ledger.problems(&found.held, &before, events::now());
+                    let lost = ledger.problems(&found, &before, events::now());
                     assert!(found.problems.is_empty(), "the backup: {:#?}", found.problems);
                     assert!(lost.is_empty(), "the backup: {lost:#?}");
                 }

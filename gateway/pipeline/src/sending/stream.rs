@@ -62,6 +62,30 @@ pub struct PublishCursor {
     pub saved_at: u64,
 }
 
+impl PublishCursor {
+    /// The cursor of a relay that returns to the stream in place of another. It is owed what either of them was.
+    fn merged_with(&self, replaced: &Self) -> Self {
+        // Going back would send again what this relay has had, and may have pruned on purpose.
+        let first_owed = replaced.seq.max(replaced.start.seq);
+        if self.start.seq <= first_owed && self.start.time <= replaced.start.time {
+            return *self;
+        }
+
+        let owes_history = replaced.seq < replaced.start.seq;
+        let seq = self.seq.min(replaced.seq);
+        Self {
+            seq,
+            start: Moment {
+                seq: self.start.seq.min(first_owed),
+                time: self.start.time.min(replaced.start.time),
+            },
+            since: if owes_history { self.since.min(replaced.since) } else { self.since },
+            known_after: seq,
+            ..*self
+        }
+    }
+}
+
 /// All that is saved of one stream. Without periods and cursors, it has never sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SendingStream {
@@ -145,33 +169,34 @@ impl SendingStream {
         };
 
         for url in &urls {
-            if self.cursors.contains_key(url) {
-                continue;
-            }
-
-            // A repair has lost its cursor, so anything since the first period may be owed.
+            // Without a cursor, a repair has lost that, so anything since the first period may be owed.
             if former.contains(url) {
                 let start = self.record.periods[0].start;
-                let since = start.time.saturating_sub(history_s);
-                let cursor = PublishCursor {
+                self.cursors.entry(url.clone()).or_insert(PublishCursor {
                     seq: fresh.seq.min(start.seq),
                     start,
-                    since,
+                    since: start.time.saturating_sub(history_s),
                     first_period: 0,
                     ..fresh
-                };
-                self.cursors.insert(url.clone(), cursor);
+                });
                 continue;
             }
 
-            let cursor = match replaced.next().and_then(|old| self.cursors.get(old)) {
-                None => fresh,
-                Some(old) if history_s == 0 => PublishCursor { known_after: old.seq, ..*old },
+            let old = replaced.next().and_then(|old| self.cursors.get(old));
+            let cursor = match (self.cursors.get(url), old) {
+                (Some(own), Some(old)) => own.merged_with(old),
+                (Some(own), None) => *own,
+                (None, None) => fresh,
+                (None, Some(old)) if history_s == 0 => {
+                    PublishCursor { known_after: old.seq, ..*old }
+                }
                 // It may be another relay, so it also gets the history, like any new one.
-                Some(old) if old.seq < old.start.seq => {
+                (None, Some(old)) if old.seq < old.start.seq => {
                     PublishCursor { start: old.start, since: old.since.min(fresh.since), ..fresh }
                 }
-                Some(old) => PublishCursor { start: Moment { seq: old.seq, ..old.start }, ..fresh },
+                (None, Some(old)) => {
+                    PublishCursor { start: Moment { seq: old.seq, ..old.start }, ..fresh }
+                }
             };
             self.cursors.insert(url.clone(), cursor);
         }

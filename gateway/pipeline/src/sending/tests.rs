@@ -166,6 +166,45 @@ fn a_replaced_address_goes_on_and_an_added_relay_begins_anew() {
 }
 
 #[test]
+fn an_earlier_address_is_owed_what_the_replaced_one_was() {
+    let all = || Some(SendSettings::default());
+
+    // How far `a` and `b` have come, and where `b` goes on.
+    for (of_a, of_b, expected) in [(14, 25, 14), (24, 28, 24), (28, 24, 24)] {
+        let mut bridge = stream([all()]);
+        change(&mut bridge, 20, &["wss://a", "wss://b"], all());
+        change(&mut bridge, 30, &["wss://a"], all());
+        bridge.cursors.get_mut("wss://a").unwrap().seq = of_a;
+        bridge.cursors.get_mut("wss://b").unwrap().seq = of_b;
+
+        change(&mut bridge, 40, &["wss://b"], all());
+        assert_eq!(last_relay(&bridge).position(), expected);
+        check(
+            &bridge,
+            &[
+                (CLIENT, 1, expected + 1, 1_500, SENT),
+                (MEMBER, 1, 50, 1_500, SENT),
+                (MEMBER, 1, 50, 999, Err(BeforeStart)),
+            ],
+        );
+    }
+}
+
+#[test]
+fn an_address_that_is_changed_and_changed_back_gets_nothing_twice() {
+    for history_s in [0, 500, u64::MAX] {
+        let settings = || Some(SendSettings { history_s, ..SendSettings::default() });
+        let mut bridge = stream([settings()]);
+        bridge.cursors.get_mut("wss://a").unwrap().seq = 14;
+        let before = bridge.cursors["wss://a"];
+
+        change(&mut bridge, 20, &["wss://b"], settings());
+        change(&mut bridge, 30, &["wss://a"], settings());
+        assert_eq!(last_relay(&bridge).cursor, before);
+    }
+}
+
+#[test]
 fn the_name_of_a_stream_that_an_earlier_release_has_removed_is_free() {
     let mut old = SendingStream::default();
     old.cursors.insert("wss://old".into(), PublishCursor::default());

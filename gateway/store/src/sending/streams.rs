@@ -54,30 +54,35 @@ fn cursor(row: &Row<'_>) -> rusqlite::Result<PublishCursor> {
     })
 }
 
-/// Saves the record of a stream, and the cursors of its new relays.
+/// Saves the record of a stream, and the cursors of the relays that it did not have until now.
 pub(super) fn save(connection: &Connection, stream: &SendingStream) -> rusqlite::Result<usize> {
+    let former = saved_urls(connection, &stream.name)?;
     let mut known =
         connection.prepare("SELECT 1 FROM upstream_up WHERE stream = ?1 AND url = ?2")?;
     for (url, cursor) in &stream.cursors {
-        if !known.exists((&stream.name, url))? {
+        let is_added = stream.record.urls.contains(url) && !former.contains(url);
+        if is_added || !known.exists((&stream.name, url))? {
             save_cursor(connection, &stream.name, url, cursor)?;
         }
     }
 
     let record = serde_json::json!(stream.record).to_string();
-    move_dropped(connection, stream)?;
+    move_dropped(connection, stream, &former)?;
     connection.execute("REPLACE INTO upstream_records VALUES (?1, ?2)", (&stream.name, record))
 }
 
-/// What has failed at a replaced address is still to be sent, now to the new one.
-fn move_dropped(connection: &Connection, stream: &SendingStream) -> rusqlite::Result<()> {
+fn saved_urls(connection: &Connection, stream: &str) -> rusqlite::Result<Vec<Arc<str>>> {
     let sql = "SELECT value FROM upstream_records, json_each(record, '$.urls') WHERE stream = ?1 AND json_valid(record)";
-    let former: Vec<Arc<str>> = connection
-        .prepare(sql)?
-        .query_map([&stream.name], |row| row.get(0))?
-        .collect::<Result<_, _>>()?;
-    let urls = &stream.record.urls;
+    connection.prepare(sql)?.query_map([stream], |row| row.get(0))?.collect()
+}
 
+/// What has failed at a replaced address is still to be sent, now to the new one.
+fn move_dropped(
+    connection: &Connection,
+    stream: &SendingStream,
+    former: &[Arc<str>],
+) -> rusqlite::Result<()> {
+    let urls = &stream.record.urls;
     let replaced = former.iter().filter(|url| !urls.contains(url));
     for (old, new) in replaced.zip(urls.iter().filter(|url| !former.contains(url))) {
         let sql = "UPDATE OR IGNORE upstream_dropped SET url = ?3 WHERE stream = ?1 AND url = ?2 AND state <> 'dismissed'";

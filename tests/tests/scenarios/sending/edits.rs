@@ -46,6 +46,17 @@ pub async fn replace_url(cell: &mut Cell, by: By) {
     cell.check().await;
 }
 
+/// The new address has been a second relay of the stream, from a time when the event was already owed.
+pub async fn replace_url_by_earlier(cell: &mut Cell) {
+    let old = cell.relay.url();
+    cell.move_to(relay().await);
+    let new = cell.relay.url();
+    for urls in [format!("{old} --url {new}"), old, new] {
+        cell.command(&format!("upstream edit bridge --url {urls}")).await;
+    }
+    cell.check().await;
+}
+
 /// The first relay gets the new events of the second, but not its archive.
 pub async fn add_url(cell: &mut Cell, by: By) {
     let (second, archived) = (relay().await, cell.sign("archived", cell.now() - 10 * DAY_S));

@@ -72,6 +72,7 @@ table! {
     }
     upstream_edit_keeps_what_is_owed {
         Stream, Running | Stopped, edits::replace_url(Command);
+        Stream, Running | Stopped, edits::replace_url_by_earlier();
         Stream, Running | Stopped, edits::add_url(Command);
         Stream, Running | Stopped, edits::narrow_filter(Command);
         Stream, Running | Stopped, edits::widen_filter(Command);

@@ -9,7 +9,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     StoreError,
     problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, argument},
-    sending::{DropCause, DropState, DropSummary, MAX_DROPPED},
+    sending::{DropCause, DropState, DropSummary},
 };
 use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
 
@@ -98,7 +98,7 @@ fn unsent(config: &UpstreamConfig, all: &[DropSummary], cause: DropCause) -> Opt
             format!("{} and {}", oldest.url, pluralize(others, "other relay", "other relays"))
         }
     };
-    let (code, mut effect) = if cause == DropCause::Lost {
+    let (code, effect) = if cause == DropCause::Lost {
         (
             ProblemCode::RelayLostEvents,
             format!(
@@ -111,9 +111,6 @@ fn unsent(config: &UpstreamConfig, all: &[DropSummary], cause: DropCause) -> Opt
             format!("the stream {name} has not delivered {events} to {relays}: {}", reasons(&own)),
         )
     };
-    if count >= MAX_DROPPED as u64 {
-        effect += "; there may be more, which only `sync --direction up` finds";
-    }
 
     let remedy = "`upstream show` lists them; give them up with `problem dismiss`, or send them";
     let retry = format!("problem retry {} {}", code.name(), argument(name));

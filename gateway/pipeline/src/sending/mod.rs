@@ -16,8 +16,8 @@ pub use kept_back::{KeptBack, KeptBackCause};
 pub use low_watermark::LowWatermark;
 pub use selection::{Chosen, Exclusion, PublishSelection};
 pub use store::{
-    Answers, DropCause, DropState, DropSummary, DroppedEvent, LiveProgress, MAX_DROPPED, Progress,
-    SendStore, SharedProgress,
+    Answers, DropCause, DropState, DropSummary, DroppedEvent, LiveProgress, Progress, SendStore,
+    SharedProgress,
 };
 pub use stream::{Moment, Period, PublishCursor, SendRecord, SendSettings, SendingStream};
 

@@ -14,9 +14,6 @@ use tokio::sync::watch;
 use super::{LowWatermark, PublishCursor, SendingStream};
 use crate::{LogEntry, StoreError, StreamRelay};
 
-/// Limit on the dropped events that are saved for one stream and cause.
-pub const MAX_DROPPED: usize = 10_000;
-
 /// A selected event that is not at its relay, although the cursor passes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DroppedEvent {

@@ -1,8 +1,12 @@
 //! The table `upstream_dropped`: selected events that a stream's cursor has passed, but that its relay lacks.
+//!
+//! An event without a row counts as delivered, so no row is deleted to make room. It goes with its event.
+
+use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
     StreamRelay,
-    sending::{DropCause, DropState, DropSummary, DroppedEvent, MAX_DROPPED},
+    sending::{DropCause, DropState, DropSummary, DroppedEvent},
 };
 use nostr_gateway_protocol::EventId;
 use rusqlite::{Connection, OptionalExtension, Row};
@@ -11,7 +15,7 @@ use rusqlite::{Connection, OptionalExtension, Row};
 const MAX_REASON: usize = 200;
 const MAX_LISTED: u32 = 100;
 
-/// An SQL condition. An event that was deleted or replaced since is no problem, and limits report their own removals.
+/// An SQL condition. A row can be without its event after a restore or a repair, or if that was removed in flight.
 const IS_STORED: &str = "EXISTS (SELECT 1 FROM events \
     WHERE substr(events.id, 1, 8) = substr(upstream_dropped.id, 1, 8) AND events.id = upstream_dropped.id)";
 
@@ -45,7 +49,6 @@ fn read(row: &Row<'_>) -> rusqlite::Result<DroppedEvent> {
     })
 }
 
-/// Adds events, and deletes the oldest beyond the limit.
 pub(super) fn add(
     connection: &Connection,
     stream: &str,
@@ -68,16 +71,19 @@ pub(super) fn add(
             state_name(state),
         ))?;
     }
-
-    for cause in CAUSES.into_iter().filter(|cause| events.iter().any(|event| event.cause == *cause))
-    {
-        connection.execute(
-            "DELETE FROM upstream_dropped WHERE number IN (SELECT number FROM upstream_dropped \
-             WHERE stream = ?1 AND cause = ?2 ORDER BY number DESC LIMIT -1 OFFSET ?3)",
-            (stream, cause_name(cause), MAX_DROPPED as i64),
-        )?;
-    }
     Ok(())
+}
+
+/// Deletes the rows of an event that is removed. That is no problem of a stream: limits report their own removals.
+pub(crate) fn clear(connection: &Connection, id: EventId) -> rusqlite::Result<usize> {
+    connection.prepare_cached("DELETE FROM upstream_dropped WHERE id = ?1")?.execute([id.0])
+}
+
+/// The URLs of the relays for which the event in this row was dropped, unless the operator has given it up.
+pub(super) fn urls_owed(connection: &Connection, row: i64) -> rusqlite::Result<Vec<Arc<str>>> {
+    let sql = "SELECT url FROM upstream_dropped \
+               WHERE id = (SELECT id FROM events WHERE row = ?1) AND state <> 'dismissed'";
+    connection.prepare_cached(sql)?.query_map([row], |row| row.get(0))?.collect()
 }
 
 /// Deletes the events that this relay now has, whichever stream or command has sent them.

@@ -1,6 +1,6 @@
 //! What is saved about sending: the state of streams, what they have dropped, what is kept back, and what is owed.
 
-mod dropped;
+pub(crate) mod dropped;
 pub(crate) mod kept_back;
 pub(crate) mod marks;
 pub(crate) mod owed;

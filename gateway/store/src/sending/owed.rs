@@ -1,7 +1,7 @@
 //! Tells from the saved state which stored events have yet to leave. It needs no running gateway, so limits, restores
 //! and previews can ask it.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashSet, sync::Arc};
 
 use nostr_gateway_pipeline::{
     LogEntry, PrivateTopics, Seq, StoreError,
@@ -11,7 +11,7 @@ use nostr_gateway_protocol::{Event, EventId, TopicName, context, kinds, referenc
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension};
 
-use super::streams;
+use super::{dropped, streams};
 use crate::{Store, event_rows, query, write::queue::WriteCommand};
 
 /// The topics that the event in row `?1` has entered here since another member last confirmed them. What came from a
@@ -21,10 +21,6 @@ const UNCONFIRMED_TOPICS: &str = "SELECT topics.name FROM ( \
         UNION ALL SELECT seq, topic, origin FROM joins WHERE event = ?1) \
     CROSS JOIN topics USING (topic) CROSS JOIN origins USING (origin) \
     WHERE seq > confirmed AND origins.name IN ('client', 'import')";
-
-/// The events that wait in a table, with the URL if it is that of a stream.
-const QUEUED: &str = "SELECT id, NULL FROM deliveries WHERE state = 'pending' \
-    UNION ALL SELECT id, url FROM upstream_dropped WHERE state <> 'dismissed'";
 
 /// Where an event has yet to go.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,8 +37,8 @@ pub(crate) enum OwedTo {
 #[derive(Default)]
 pub(crate) struct OwedEvents {
     relays: Vec<PublishSelection>,
-    /// By row.
-    queued: HashMap<i64, Vec<OwedTo>>,
+    /// The rows of the events that wait for the outbox or an inbox.
+    deliveries: HashSet<i64>,
     has_topics: bool,
 }
 
@@ -58,27 +54,30 @@ impl OwedEvents {
         let relays =
             Vec::from_iter(streams.iter().flat_map(|stream| stream.selections(&private, live)));
 
-        let mut queued = HashMap::<i64, Vec<OwedTo>>::new();
-        for found in connection.prepare_cached(QUEUED)?.query_map([], |row| row.try_into())? {
-            let (id, url): ([u8; 32], Option<Arc<str>>) = found?;
-            let is_in_use =
-                url.as_ref().is_none_or(|url| relays.iter().any(|one| one.relay.url == *url));
-            if is_in_use && let Some(row) = event_rows::row_of(connection, &EventId(id))? {
-                queued.entry(row).or_default().push(url.map_or(OwedTo::Delivery, OwedTo::Stream));
-            }
+        let mut deliveries = HashSet::new();
+        let mut pending =
+            connection.prepare_cached("SELECT id FROM deliveries WHERE state = 'pending'")?;
+        for id in pending.query_map([], |row| row.get(0).map(EventId))? {
+            deliveries.extend(event_rows::row_of(connection, &id?)?);
         }
 
         let has_topics = connection
             .prepare_cached("SELECT 1 FROM topics WHERE confirmed NOT NULL")?
             .exists([])?;
-        Ok(Self { relays, queued, has_topics })
+        Ok(Self { relays, deliveries, has_topics })
     }
 
     /// Where the event in this row has yet to go. It is read only if a stream has not passed it.
     pub fn of_row(&self, connection: &Connection, row: i64) -> Result<Vec<OwedTo>, StoreError> {
-        let mut owed = self.queued.get(&row).cloned().unwrap_or_default();
+        let mut owed = Vec::from_iter(self.deliveries.contains(&row).then_some(OwedTo::Delivery));
         if self.has_topics {
             owed.extend(unconfirmed_topics(connection, row)?.into_iter().map(OwedTo::Topic));
+        }
+
+        if !self.relays.is_empty() {
+            let mut urls = dropped::urls_owed(connection, row)?;
+            urls.retain(|url| self.relays.iter().any(|one| one.relay.url == *url));
+            owed.extend(urls.into_iter().map(OwedTo::Stream));
         }
 
         let behind = self.relays.iter().filter(|one| one.position() < one.last_position());

@@ -1,12 +1,13 @@
 //! Tests what senders save.
 
 use nostr_gateway_pipeline::{
-    StreamRelay,
+    EventWriter, Removal, StreamRelay,
     sending::{
         Answers, DropCause, DropState, DroppedEvent, Moment, SendSettings, SendStore, SendingStream,
     },
 };
 use nostr_gateway_protocol::{EventId, Filter, test_events::Author};
+use nostr_gateway_sys::tasks;
 
 use super::{open, topic, write};
 use crate::sending::owed::oldest_unconfirmed;
@@ -34,11 +35,11 @@ async fn saving_a_stream_does_not_move_the_cursor_of_its_sender() {
 }
 
 #[tokio::test]
-async fn dropped_events_are_bounded_and_end_when_the_relay_has_them() {
+async fn dropped_events_stay_until_the_relay_has_them_or_they_are_removed() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir).await;
 
-    // The others stand for events that were deleted since.
+    // The others stand for events that a restore has not brought back.
     let note = |n| Author::new(1).verified(n, 1, &[], "");
     for n in 49..53 {
         write(&store, &note(n), &[]).await;
@@ -64,12 +65,17 @@ async fn dropped_events_are_bounded_and_end_when_the_relay_has_them() {
     let answers = Answers { dropped: Vec::new(), accepted: vec![id(50)] };
     store.save_answers(relay("sync"), None, answers).await.unwrap();
     let [summary] = &store.drop_summaries().await.unwrap()[..] else { panic!() };
-    assert_eq!((summary.events, summary.oldest.at), (2, 51));
+    assert_eq!((summary.events, summary.oldest.at), (3, 49));
+
+    let remover = store.clone();
+    let removal = Removal::Events(vec![id(49)]);
+    tasks::blocking(move || remover.remove(removal)).await.unwrap().unwrap();
+    assert_eq!(store.dropped_event(relay("s"), id(49)).await.unwrap(), None);
     assert_eq!(store.dropped_ids(relay("s"), DropState::Open).await.unwrap(), [id(51), id(52)]);
 
     store.resolve_dropped("s".into(), DropCause::Failed, DropState::Retry).await.unwrap();
     assert!(store.drop_summaries().await.unwrap().is_empty());
-    assert_eq!(store.dropped_ids(relay("s"), DropState::Retry).await.unwrap().len(), 9_999);
+    assert_eq!(store.dropped_ids(relay("s"), DropState::Retry).await.unwrap().len(), 10_048);
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use crate::{
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
     removed_private, review_queue,
-    sending::kept_back,
+    sending::{dropped, kept_back},
     tag_index::{self, TagIndex},
     tag_keys::tag_key,
     totals::WHOLE_STORE,
@@ -79,6 +79,7 @@ pub(crate) fn remove_row(
         kept_back::remember_hiding(connection, row, event.id)?;
     }
     hidden::clear(connection, row)?;
+    dropped::clear(connection, event.id)?;
     files::notes::remove(connection, changed, &event.id)?;
     changed.removed(row);
     // Clients see a newer version themselves, and evictions never stop. The count must not show direct messages.

@@ -11,7 +11,7 @@ use std::{
 use nostr_gateway_pipeline::{
     EphemeralEvent, LogEntry, Previous, Seq,
     origin::is_from_swarm,
-    sending::{DropCause, DroppedEvent, LowWatermark, MAX_DROPPED, SharedProgress},
+    sending::{DropCause, DroppedEvent, LowWatermark, SharedProgress},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use nostr_gateway_sys::backoff::doubled;
@@ -26,6 +26,8 @@ const MAX_WAITING: usize = 2_048;
 const MAX_BYTES: usize = 8 << 20;
 /// Events in flight. The relay's own window is narrower at first.
 const MAX_IN_FLIGHT: usize = 64;
+/// Reading waits for the next save once so many dropped events are unsaved, because the store may be failing.
+const MAX_UNSAVED_DROPPED: usize = 10_000;
 /// More than a relay accepts between two saves.
 const MAX_UNSAVED_ACCEPTED: usize = 200_000;
 /// Delay for events from topics: another gateway of the topic may send them to the relay, which then sends
@@ -231,8 +233,10 @@ impl PublishQueue {
 
     /// Whether more of the log may be read.
     pub fn has_room(&self) -> bool {
-        self.watermark().open_count().max(self.waiting.len()) < MAX_WAITING
+        let progress = self.progress.lock();
+        progress.watermark.open_count().max(self.waiting.len()) < MAX_WAITING
             && self.bytes < MAX_BYTES
+            && progress.unsaved.dropped.len() < MAX_UNSAVED_DROPPED
     }
 
     pub const fn has_events(&self) -> bool {
@@ -404,12 +408,9 @@ impl PublishQueue {
         }
     }
 
-    /// The unsaved answers are bounded, because the store may be failing.
     pub fn record_dropped(&self, id: EventId, cause: DropCause, reason: String, at: u64) {
-        let dropped = &mut self.progress.lock().unsaved.dropped;
-        if dropped.len() < MAX_DROPPED {
-            dropped.push(DroppedEvent { url: self.url.clone(), id, at, reason, cause });
-        }
+        let dropped = DroppedEvent { url: self.url.clone(), id, at, reason, cause };
+        self.progress.lock().unsaved.dropped.push(dropped);
     }
 
     fn record_accepted(&self, id: EventId) {

@@ -56,6 +56,18 @@ fn dropped(queue: &PublishQueue) -> Vec<DroppedEvent> {
 }
 
 #[test]
+fn reading_waits_while_many_dropped_events_are_unsaved() {
+    let queue = publish_queue(1..=1, Instant::now());
+    for _ in 0..10_500 {
+        queue.record_dropped(EventId([1; 32]), DropCause::Failed, String::new(), 1);
+    }
+
+    assert!(!queue.has_room());
+    assert_eq!(dropped(&queue).len(), 10_500);
+    assert!(queue.has_room());
+}
+
+#[test]
 fn events_in_flight_are_limited_and_answers_move_the_position() {
     let now = Instant::now();
     let mut publish_queue = publish_queue(1..=100, now);

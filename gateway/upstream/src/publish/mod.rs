@@ -34,7 +34,7 @@ pub use answers::AnswerSelection;
 use delivery::Sending;
 use loss_check::Reconnect;
 use queue::{PublishQueue, QueueAction, QueuedEvent};
-use rewind::{CLOCK_CHECK_INTERVAL, rewound};
+use rewind::{CLOCK_CHECK_INTERVAL, is_from_future, rewound};
 pub use saved::SavedStreams;
 pub use standing::{OwedEntry, OwedPages, RelayAccount};
 pub use status::{PublishState, PublishStatus};
@@ -80,6 +80,8 @@ struct RelayPublisher {
     publish_queue: PublishQueue,
     /// As saved on disk.
     cursor: PublishCursor,
+    /// The Unix time since which the cursor is known to be from the future.
+    set_back_at: Option<u64>,
     selection: Arc<PublishSelection>,
     progress: SharedProgress,
     /// The dropped events that are to be queued again; `None` until they are loaded.
@@ -119,6 +121,7 @@ impl RelayPublisherConfig {
             ephemerals_ended: false,
             publish_queue,
             cursor,
+            set_back_at: None,
             selection: Arc::new(selection.clone()),
             progress,
             retries: None,
@@ -243,11 +246,19 @@ impl RelayPublisher {
 
     /// Starts over if the stream has started while the clock was ahead. Returns whether it did.
     async fn rewind(&mut self) -> bool {
+        if !is_from_future(&self.cursor) {
+            self.set_back_at = None;
+            return false;
+        }
+
+        // The stored events may show only later which clock is right, and members write in between.
+        let noticed_at = *self.set_back_at.get_or_insert_with(unix_now);
+        let history_s = self.selection.settings.history_s;
         let RelayPublisherConfig { relay, reader, sending, .. } = &self.start;
-        let Some(cursor) = rewound(self.cursor, self.selection.settings.history_s, &**reader).await
-        else {
+        let Some(cursor) = rewound(self.cursor, noticed_at, history_s, &**reader).await else {
             return false;
         };
+
         // The next check tries again.
         if sending.save_answers(relay.clone(), Some(cursor), Default::default()).await.is_err() {
             return false;

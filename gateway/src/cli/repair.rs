@@ -31,7 +31,7 @@ const CONSEQUENCES: [(&[&str], &str); 9] = [
     ),
     (&["hidden"], "events that were hidden may be shown again"),
     (
-        &["upstream_dropped"],
+        &["upstream_dropped", "upstream_up", "upstream_records"],
         "streams may have forgotten what they owe: compare with `sync URL --direction up --dry-run`",
     ),
     (&["upstream_paused"], "paused streams may run again: check `upstream list`"),

@@ -7,7 +7,7 @@ use crate::{
     clock::unix_now,
     commands::format::{ago, duration, fields, joined, plain, table},
     plural::pluralize,
-    upstream::{ConfiguredRelayStatus, RelayState, StreamReport},
+    upstream::{ConfiguredRelayStatus, RelayState, StreamReport, StreamState},
 };
 
 /// Maximum length of a relay's problem in a table.
@@ -43,6 +43,14 @@ pub fn table_of(streams: &[StreamReport]) -> String {
         "STATE",
     ];
     table(&names, &Vec::from_iter(streams.iter().map(row)))
+}
+
+/// A stream that does not run has not read the log, so it may select only some of these entries.
+fn waiting(stream: &StreamReport) -> String {
+    match stream.status.waiting {
+        count if count == 0 || stream.state == StreamState::Running => count.to_string(),
+        count => format!("{count} at most"),
+    }
 }
 
 fn with_reason(state: impl Display, reason: Option<&str>) -> String {
@@ -91,7 +99,7 @@ pub fn details(
         ("known", plain(status.known)),
         ("refused", counts(&status.refused)),
         ("sent", plain(status.sent)),
-        ("waiting", format!("{}, for {}", status.waiting, duration(status.lag_s))),
+        ("waiting", format!("{}, for {}", waiting(report), duration(status.lag_s))),
     ];
     if *sends_old_fetched && config.direction.is_up() {
         rows.push(("sends", SENDS_OLD_FETCHED.to_owned()));

@@ -141,6 +141,7 @@ fn fill(store: &Store, events: u64) {
             ),
             is_known: true,
             is_expired: false,
+            is_approved: false,
             hides: Vec::new(),
             deferred: None,
             account: None,

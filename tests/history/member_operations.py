@@ -123,6 +123,8 @@ def start_on_new_machine(world: World, at: Gateway) -> None:
     losses.take_inventory(world, at, "after a restore on a new machine")
     world.start(at)
     world.log(f"restore on a new machine, with {at.rules}", at)
+    # What waited for the outbox now waits for the operator.
+    at.attempt("problem", "retry", "delivery_failed")
     if at.has_private_topic():
         at.rights.move_to_new_machine()
     if at is world.club[0]:

@@ -157,6 +157,13 @@ def has_evicted_unsent(world: World, at: Gateway) -> bool:
     return any("a limit has removed it before" in locate(at, event.id).error for event in evicted)
 
 
+def has_set_aside_unsent(world: World, at: Gateway) -> bool:
+    """Whether a restore has removed an event that `where` names as unsent, and no one has brought it back."""
+    stored = at.export()
+    lacking = (event for event in world.events if event.id not in stored)
+    return any("a restore has removed it before" in locate(at, event.id).error for event in lacking)
+
+
 def stale_problem(world: World) -> Iterator[Case]:
     """A healed gateway lists no problem, unless the cause remains.
 
@@ -169,7 +176,7 @@ def stale_problem(world: World) -> Iterator[Case]:
         may_remain = {"answers_waiting": is_paused, "tunnel_detected": at.has_seen_tunnel}
         may_remain["target_missing"] = bool(orphans(world, at))
         if any(code == "unsent_removed" for code, _ in listed):
-            may_remain["unsent_removed"] = has_evicted_unsent(world, at)
+            may_remain["unsent_removed"] = has_evicted_unsent(world, at) or has_set_aside_unsent(world, at)
         # Each recovery of the admin removes a member, too, and the limit for others' files stays small.
         may_remain["files_orphaned"] = bool(world.old_invites) or world.has_removed_friends
         may_remain["files_missing"] = any(digest not in world.keepers and not at.has_file(digest) for digest in world.files)

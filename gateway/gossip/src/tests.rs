@@ -94,7 +94,13 @@ impl MemoryLog {
 }
 
 impl EventWriter for MemoryLog {
-    fn record_rejected(&self, _: nostr_gateway_protocol::EventId, _: String) {}
+    fn record_rejected(
+        &self,
+        _: nostr_gateway_protocol::EventId,
+        _: nostr_gateway_pipeline::sending::Rejected,
+        _: String,
+    ) {
+    }
 
     fn related(&self, _: &Event, _: &Origin) -> Result<Related, StoreError> {
         Ok(Default::default())

@@ -77,6 +77,11 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// Whether it has all events that the plugin hides.
+    pub fn has_all_hidden(&self) -> bool {
+        self.filter == Filter::default() && self.topic.is_none()
+    }
+
     pub fn contains(&self, stored: &StoredEvent) -> bool {
         (!self.only_hidden || !stored.hides.is_empty())
             && self.topic.as_ref().is_none_or(|topic| stored.topics.contains(topic))
@@ -101,8 +106,8 @@ pub struct HidingChange {
     pub row: Seq,
     pub old: Vec<Hide>,
     pub new: Vec<Hide>,
-    /// Those of the old ones whose moderator was dropped. No one has taken them back, so relays do not get the event.
-    pub orphaned: Vec<Hide>,
+    /// Those of the old ones that may end although no one has taken them back. Relays then do not get the event.
+    pub undecided: Vec<Hide>,
 }
 
 /// What the evaluation of stored events needs from the store. All methods block.
@@ -122,6 +127,9 @@ pub trait HidingStore: Send + Sync + 'static {
     /// Undoes some of a plugin's decisions in one short commit, and keeps their events back from relays. Returns how
     /// many; 0 if none is left.
     fn undo_hiding(&self, plugin: &str) -> Result<u64, StoreError>;
+
+    /// Keeps back from relays what a plugin has hidden or rejected that is not stored, in case it is fetched again.
+    fn keep_back_remembered(&self, plugin: &str) -> Result<(), StoreError>;
 
     /// Shows all events of these authors.
     fn show_authors(&self, authors: Vec<PublicKey>) -> Result<(), StoreError>;

@@ -117,4 +117,7 @@ pub trait ReviewQueue: Send + Sync + 'static {
 
     /// Removes an event from the queue. Returns whether it was there.
     fn dismiss(&self, id: EventId) -> BoxFuture<'_, Result<bool, StoreError>>;
+
+    /// Removes an approved event from the queue. If a copy was stored while it waited, streams now send that.
+    fn end_approved(&self, id: EventId) -> BoxFuture<'_, Result<(), StoreError>>;
 }

@@ -20,6 +20,7 @@ use super::{
     retry::Discard,
     review::{PendingReview, Queued},
     scan::Scan,
+    sending::Rejected,
 };
 use crate::context::ByReference;
 
@@ -55,6 +56,8 @@ pub struct Write {
     pub is_known: bool,
     /// A version that had expired when it arrived. It replaces the older versions, but is not stored.
     pub is_expired: bool,
+    /// It comes from the review queue, where it stays until it is stored.
+    pub is_approved: bool,
     pub deferred: Option<DeferredSharing>,
     pub hides: Vec<Hide>,
     /// The account that pays for the event if it is new; `None` if no budget applies.
@@ -83,6 +86,7 @@ impl Write {
             placement,
             is_known: true,
             is_expired: false,
+            is_approved: false,
             deferred: None,
             hides: Vec::new(),
             account: None,
@@ -231,9 +235,8 @@ pub trait EventWriter: Send + Sync + 'static {
     /// the record is dropped when the queue is full.
     fn record_discarded(&self, event: &VerifiedEvent, discard: Discard);
 
-    /// Records that a plugin has rejected a relay's event, so that turning it off sends that to no other relay. Never
-    /// blocks.
-    fn record_rejected(&self, id: EventId, plugin: String);
+    /// Records that a plugin has rejected an event, so that turning it off sends that to no relay. Never blocks.
+    fn record_rejected(&self, id: EventId, way: Rejected, plugin: String);
 
     /// Records that another member has the events of a topic up to this log position, if they were created since this
     /// Unix time. Never blocks.

@@ -34,7 +34,13 @@ struct Quick {
 }
 
 impl EventWriter for Quick {
-    fn record_rejected(&self, _: nostr_gateway_protocol::EventId, _: String) {}
+    fn record_rejected(
+        &self,
+        _: nostr_gateway_protocol::EventId,
+        _: crate::sending::Rejected,
+        _: String,
+    ) {
+    }
 
     fn related(&self, _: &Event, _: &Origin) -> Result<Related, StoreError> {
         Ok(Default::default())

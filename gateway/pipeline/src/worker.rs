@@ -36,6 +36,7 @@ use super::{
     refusals::Cause,
     reply::Reply,
     retry::Discard,
+    sending::Rejected,
 };
 use crate::metrics::Metrics;
 use checked::{Checked, Obstacle};
@@ -73,7 +74,7 @@ impl Shared {
         if let (crate::Origin::Upstream { .. }, DiscardReason::Rejected, Some(plugin)) =
             (&way.origin, reason, &plugin)
         {
-            self.writer.record_rejected(event.id, plugin.clone());
+            self.writer.record_rejected(event.id, Rejected::FromRelay, plugin.clone());
         }
         if let Some(discard) = discard_of(way, reason, plugin) {
             self.writer.record_discarded(event, discard);

@@ -1,12 +1,9 @@
-//! Finds the stored lists that the settings of shipped plugins name, so that limits keep them, and the moderators.
+//! Finds the stored lists that the settings of shipped plugins name, so that limits keep them.
 //!
 //! A plugin is recognized by the name of its component. That also covers copies under another id, and those that
 //! an earlier release has installed.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::{collections::BTreeSet, path::Path};
 
 use nostr_gateway_pipeline::budget::UsedLists;
 use nostr_gateway_protocol::{PublicKey, kinds};
@@ -19,19 +16,8 @@ use crate::package::{
 };
 
 const MUTE_LIST: u16 = 10_000;
-const MODERATORS: &str = "moderators.wasm";
-
-/// The moderators by the name of their topic.
-pub(crate) type Moderators = BTreeMap<String, BTreeSet<PublicKey>>;
 
 impl Manifest {
-    /// `None` for any other plugin than `moderators`.
-    pub(crate) fn moderators(&self) -> Option<Moderators> {
-        let topics = self.config.get("topics").and_then(Value::as_object).into_iter().flatten();
-        let by_topic = topics.map(|(name, keys)| (name.clone(), keys_in(keys)));
-        (self.file == MODERATORS).then(|| by_topic.collect())
-    }
-
     fn used_lists(&self) -> Option<UsedLists> {
         let lists = |kind: u16, setting: &str| UsedLists {
             plugin: self.id.clone(),
@@ -42,7 +28,7 @@ impl Manifest {
 
         Some(match self.file.as_str() {
             "blocklist.wasm" => lists(MUTE_LIST, "mute_lists"),
-            MODERATORS => UsedLists { are_optional: true, ..lists(MUTE_LIST, "topics") },
+            "moderators.wasm" => UsedLists { are_optional: true, ..lists(MUTE_LIST, "topics") },
             "web-of-trust.wasm" => UsedLists {
                 includes_owners: true,
                 includes_followed: self.config.get("hops").is_none_or(|hops| hops != 1),

@@ -22,6 +22,7 @@ use crate::{
         Routes, Routing, StartIngest, StoreError, StreamScopes, TopicStore,
         refusals::Refusals,
         rights::{Right, RightsWriter},
+        sending::Rejected,
     },
     plugins::{self, ChainConfig, HostServices, Kv, PluginChain},
     protocol::{OwnUrls, limits::Limits},
@@ -143,7 +144,14 @@ impl GatewayCore {
                  gateway after changes to plugins"
             );
         }
-        let egress = Arc::new(EgressPolicy::new(plugins.clone()));
+
+        // Weak, because the thread that asks the plugins may outlive the store.
+        let writer = Arc::downgrade(&store);
+        let egress = Arc::new(EgressPolicy::new(plugins.clone(), move |id, plugin| {
+            if let Some(writer) = writer.upgrade() {
+                writer.record_rejected(id, Rejected::ToRelay, plugin);
+            }
+        }));
         let relays = Relays::new(Arc::new(store.upstream_tables()), egress.clone());
         Ok(Self {
             configured_streams: config.upstream.as_slice().into(),

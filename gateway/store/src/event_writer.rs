@@ -8,6 +8,7 @@ use nostr_gateway_pipeline::{
     budget::{Class, Pool},
     retry::Discard,
     review::{PendingReview, Queued},
+    sending::Rejected,
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent};
 use nostr_gateway_sys::clock::unix_now;
@@ -126,9 +127,9 @@ impl EventWriter for Store {
         answers.iter().map(|removed| removed.recv().map_err(|_| StoreError::Closed)?).sum()
     }
 
-    fn record_rejected(&self, id: EventId, plugin: String) {
+    fn record_rejected(&self, id: EventId, way: Rejected, plugin: String) {
         if !self.failing.is_disk_full() {
-            self.refusals.add(&self.writes, Refused::FromRelay(id, plugin));
+            self.refusals.add(&self.writes, Refused::ByPlugin(id, way, plugin));
         }
     }
 

@@ -213,7 +213,7 @@ impl Store {
     pub fn set_rules_fingerprint(
         &self,
         rules: i64,
-        enforced: Vec<String>,
+        enforced: nostr_gateway_pipeline::sending::PluginScopes,
     ) -> Result<(), StoreError> {
         let connection = open::reader(&self.data_dir.join("gateway.db"))?;
         let forgotten =

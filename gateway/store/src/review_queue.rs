@@ -11,7 +11,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
     Store, audience, discarded, files, memory::topic_versions::ChangeTracker, removed_private,
-    stream_retries, write::queue::WriteCommand,
+    sending::kept_back, stream_retries, write::queue::WriteCommand,
 };
 use crate::event_rows;
 
@@ -327,6 +327,14 @@ impl ReviewQueue for Store {
 
     fn running_since(&self, since: u64) -> BoxFuture<'_, Result<u64, StoreError>> {
         self.downtimes().map_ok(move |downtimes| downtimes.running_since(since)).boxed()
+    }
+
+    fn end_approved(&self, id: EventId) -> BoxFuture<'_, Result<(), StoreError>> {
+        let ended = self.writes.change(move |connection, changed| {
+            kept_back::end(connection, changed, "item = ?1 AND cause = 'review'", [id.0])?;
+            connection.execute("DELETE FROM review_queue WHERE id = ?1", [id.0])
+        });
+        ended.map_ok(drop).boxed()
     }
 
     fn dismiss(&self, id: EventId) -> BoxFuture<'_, Result<bool, StoreError>> {

@@ -9,7 +9,9 @@ use std::{
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use nostr_gateway_pipeline::{Context, Direction, Origin, Policy, PolicyWorker, Withheld};
-use nostr_gateway_protocol::{Event, Reason, TopicName, VerifiedEvent};
+use nostr_gateway_protocol::{
+    Event, EventId, Prefix, Reason, TopicName, VerifiedEvent, kinds::Class,
+};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -18,9 +20,13 @@ const MAX_ASKED: usize = 64;
 /// How often the idle thread checks whether the policy has changed.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Gets each event that a plugin has rejected, and the id of that plugin. Must not block.
+type OnRejected = Arc<dyn Fn(EventId, String) + Send + Sync>;
+
 /// Access to the policy, shared by all streams. The thread starts with the first check and ends with this.
 pub struct EgressPolicy {
     policy: Arc<dyn Policy>,
+    on_rejected: OnRejected,
     checks: OnceLock<Sender<EgressCheck>>,
     permits: Arc<Semaphore>,
 }
@@ -37,8 +43,16 @@ struct EgressCheck {
 }
 
 impl EgressPolicy {
-    pub fn new(policy: Arc<dyn Policy>) -> Self {
-        Self { policy, checks: OnceLock::new(), permits: Arc::new(Semaphore::new(MAX_ASKED)) }
+    pub fn new(
+        policy: Arc<dyn Policy>,
+        on_rejected: impl Fn(EventId, String) + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            policy,
+            on_rejected: Arc::new(on_rejected),
+            checks: OnceLock::new(),
+            permits: Arc::new(Semaphore::new(MAX_ASKED)),
+        }
     }
 
     /// The first of these plugins that is missing or disabled.
@@ -87,14 +101,15 @@ impl EgressPolicy {
         }
         let (sender, receiver) = crossbeam_channel::bounded(MAX_ASKED);
         let policy = self.policy.clone();
-        tasks::thread("upstream-policy", move || answer(&receiver, &*policy))?;
+        let on_rejected = self.on_rejected.clone();
+        tasks::thread("upstream-policy", move || answer(&receiver, &*policy, &on_rejected))?;
         // Another stream may have been first; the thread of the second sender then ends at once.
         Ok(self.checks.get_or_init(|| sender))
     }
 }
 
 /// Answers checks until all senders are gone.
-fn answer(checks: &Receiver<EgressCheck>, policy: &dyn Policy) {
+fn answer(checks: &Receiver<EgressCheck>, policy: &dyn Policy, on_rejected: &OnRejected) {
     let mut worker = policy.worker();
     loop {
         let check = match checks.recv_timeout(IDLE_CHECK_INTERVAL) {
@@ -110,7 +125,7 @@ fn answer(checks: &Receiver<EgressCheck>, policy: &dyn Policy) {
             continue;
         }
         // If a plugin panics, only this event gets no answer; the thread continues.
-        let evaluate = panic::AssertUnwindSafe(|| evaluate(&mut *worker, &check));
+        let evaluate = panic::AssertUnwindSafe(|| evaluate(&mut *worker, &check, on_rejected));
         match panic::catch_unwind(evaluate) {
             // Fails if the stream has ended, which needs no answer.
             Ok(verdict) => drop(check.reply.send(verdict)),
@@ -122,14 +137,29 @@ fn answer(checks: &Receiver<EgressCheck>, policy: &dyn Policy) {
     }
 }
 
-fn evaluate(worker: &mut dyn PolicyWorker, check: &EgressCheck) -> Result<(), Withheld> {
+fn evaluate(
+    worker: &mut dyn PolicyWorker,
+    check: &EgressCheck,
+    on_rejected: &OnRejected,
+) -> Result<(), Withheld> {
     // Stored events were verified before.
     let broken = |_| Withheld::Because(Reason::error("the store contains an invalid event"));
     let event = VerifiedEvent::from_store(check.event.json()).map_err(broken)?;
     let (origin, topics) = (Origin::of_log_name(&check.origin), &check.topics[..]);
     let direction = Direction::ToUpstream(&check.stream);
     let context = Context { direction, origin: &origin, topics, received_at: unix_now() };
-    worker.check_outbound(&event, &context).map(drop)
+    let Err(withheld) = worker.check_outbound(&event, &context) else { return Ok(()) };
+
+    // A plugin that fails has decided nothing, and an ephemeral event is never offered again.
+    let has_failed =
+        matches!(&withheld, Withheld::Because(reason) if reason.prefix == Prefix::Error);
+    if !has_failed
+        && event.class() != Class::Ephemeral
+        && let Some(plugin) = worker.take_rejecting_plugin()
+    {
+        on_rejected(event.id, plugin);
+    }
+    Err(withheld)
 }
 
 #[cfg(test)]
@@ -187,7 +217,7 @@ mod tests {
         let (let_go, go_on) = mpsc::sync_channel(2);
         let asked = Arc::new(AtomicUsize::new(0));
         let policy = Slow { go_on: Arc::new(Mutex::new(go_on)), asked: asked.clone() };
-        let egress = Arc::new(EgressPolicy::new(Arc::new(policy)));
+        let egress = Arc::new(EgressPolicy::new(Arc::new(policy), |_, _| ()));
         let event = Author::new(1).verified(1, 1, &[], "").shared().clone();
         let ask = || {
             let (egress, event) = (egress.clone(), event.clone());

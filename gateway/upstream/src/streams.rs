@@ -205,6 +205,15 @@ impl Streams {
             self.start.scopes.set_drops_hidden(&name.as_str().into(), false);
             self.forget(name);
         }
+
+        // Only now, because the previous runs have rejected events until their end.
+        for UpstreamConfig { name, plugins, .. } in configs {
+            if let Err(error) =
+                self.saved().store.record_plugin_list(name.clone(), plugins.clone()).await
+            {
+                tracing::warn!(stream = name, %error, "cannot keep back what its former plugins have rejected");
+            }
+        }
         self.start_and_stop();
         self.load_idle_positions().await;
         self.configured.notify_one();

@@ -144,6 +144,11 @@ impl Authors {
         }
     }
 
+    /// Whether that has happened to a named author since [`Self::take_named_removal`].
+    pub fn has_named_removal(&self) -> bool {
+        self.has_named_removal.load(Ordering::SeqCst)
+    }
+
     /// Returns whether that has happened to a named author since the last call.
     pub fn take_named_removal(&self) -> bool {
         self.has_named_removal.swap(false, Ordering::SeqCst)

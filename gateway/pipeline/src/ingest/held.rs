@@ -1,6 +1,6 @@
 //! Stores or deletes held events, when the operator or a plugin's job has decided.
 
-use nostr_gateway_protocol::{EventId, Reason, VerifiedEvent};
+use nostr_gateway_protocol::{EventId, Prefix, Reason, VerifiedEvent};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{Candidate, Ingest};
@@ -11,6 +11,7 @@ use crate::{
     refusals::{Cause, Grounds, Subject},
     retry::{Discard, StreamRetry},
     review::JobVerdict,
+    sending::Rejected,
 };
 
 impl Ingest {
@@ -111,7 +112,7 @@ impl Ingest {
         let candidate = Candidate { event, origin, target: Target::Approved(placement) };
         let (outcome, _) = self.submit_with(candidate, None, admitted).await;
         if outcome.is_settled() {
-            queue.dismiss(id).await?;
+            queue.end_approved(id).await?;
         }
         Ok(outcome)
     }
@@ -125,6 +126,12 @@ impl Ingest {
         let is_dismissed = queue.dismiss(held.event.id).await?;
         if is_dismissed {
             let origin = Origin::of_log_name(&held.origin);
+            let is_temporary = matches!(grounds.reason.prefix, Prefix::Error | Prefix::RateLimited);
+            if let (Origin::Upstream { .. }, Some(plugin), false) =
+                (&origin, &grounds.plugin, is_temporary)
+            {
+                self.writer.record_rejected(held.event.id, Rejected::FromRelay, plugin.clone());
+            }
             self.refusals.record(Subject::of(&held.event, &origin), grounds);
         }
         Ok(is_dismissed)

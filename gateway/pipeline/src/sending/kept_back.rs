@@ -1,7 +1,19 @@
 //! Events that clients may see again, but that no relay gets: what hid, banned or rejected them has ended without a
 //! decision about them.
 
+use std::collections::BTreeMap;
+
 use nostr_gateway_protocol::TopicName;
+
+/// By the id of a plugin, a text that changes when it is asked about other events than before.
+pub type PluginScopes = BTreeMap<String, String>;
+
+/// On which way a plugin has rejected an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rejected {
+    FromRelay,
+    ToRelay,
+}
 
 /// One reason to keep an event back.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,8 +26,10 @@ pub struct KeptBack {
 /// What has brought the event back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeptBackCause {
-    /// This plugin was disabled or removed, or one of its moderators was dropped or banned.
+    /// This plugin is off or has another scope, or it has lost a moderator or a moderator's report.
     Plugin(String),
+    /// Another copy was accepted while it waited for review. An approval ends this, too.
+    Review,
     Restore,
     Import,
 }
@@ -25,6 +39,7 @@ impl KeptBackCause {
     pub fn command(&self) -> String {
         let flag = match self {
             Self::Plugin(id) => &format!("--plugin {id}"),
+            Self::Review => return "nostr-gateway unhide ID".to_owned(),
             Self::Restore => "--restore",
             Self::Import => "--import",
         };
@@ -35,6 +50,7 @@ impl KeptBackCause {
     pub fn text(&self) -> String {
         match self {
             Self::Plugin(id) => format!("hidden or rejected by the plugin {id}"),
+            Self::Review => "held for review".to_owned(),
             Self::Restore => "banned, hidden, rejected or deleted before a restore".to_owned(),
             Self::Import => "hidden or kept back before an export".to_owned(),
         }

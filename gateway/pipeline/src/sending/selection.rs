@@ -40,6 +40,13 @@ pub struct Chosen {
     pub objection: Option<&'static str>,
 }
 
+impl Chosen {
+    /// Whether it may have been banned or hidden before a restore or a repair.
+    pub fn is_in_doubt(&self) -> bool {
+        self.objection == Some(IN_DOUBT)
+    }
+}
+
 /// Why a log entry is not meant for the relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Exclusion {

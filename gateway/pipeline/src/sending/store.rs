@@ -107,6 +107,14 @@ pub trait SendStore: Send + Sync + 'static {
     /// Saves their records, and the cursors of new relays. The other cursors belong to their senders.
     fn save_streams(&self, streams: Vec<SendingStream>) -> BoxFuture<'_, Result<(), StoreError>>;
 
+    /// Records which plugins check a stream's events; `None` for all. After a change, what the others have rejected
+    /// is kept back.
+    fn record_plugin_list(
+        &self,
+        stream: String,
+        plugins: Option<Vec<String>>,
+    ) -> BoxFuture<'_, Result<(), StoreError>>;
+
     /// Saves the answers of a relay, in one commit with the cursor that passes them.
     fn save_answers(
         &self,
@@ -118,7 +126,7 @@ pub trait SendStore: Send + Sync + 'static {
     /// The log entries of an event, oldest first. Empty if it is not stored.
     fn entries_of(&self, id: EventId) -> BoxFuture<'_, Result<Vec<LogEntry>, StoreError>>;
 
-    /// Those of these stored events that are kept back.
+    /// Those of these stored events that are kept back, or that a stream has stopped because they are in doubt.
     fn kept_back_among(
         &self,
         ids: Vec<EventId>,

@@ -163,12 +163,14 @@ fn store(deciding: PendingDecision, Effects { hides, on_stored, .. }: Effects, s
     let in_flight = (MAX_IN_FLIGHT - shared.permits.available_permits())
         .saturating_sub(shared.awaiting_plugin.load(Ordering::Relaxed));
     let is_known = deciding.related.present.is_some();
+    let is_approved = matches!(deciding.way.target, Target::Approved(_));
     let origin = deciding.way.origin;
     let write = Write {
         event,
         placement,
         is_known,
         is_expired,
+        is_approved,
         deferred,
         hides,
         account,

@@ -184,6 +184,11 @@ impl ChainEntry {
         self.plugin()?.shared.hiding.as_ref()
     }
 
+    /// Whether it hides events on behalf of the keys that it names.
+    pub fn has_moderators(&self) -> bool {
+        self.hiding().is_some() && self.plugin().is_some_and(|plugin| plugin.shared.named.is_some())
+    }
+
     pub fn program(&self) -> Option<&Arc<Program>> {
         match &self.loaded {
             Loaded::Program(program) => Some(program),

@@ -163,8 +163,10 @@ impl Hider {
         let mut enforced = Vec::from_iter(&chain.entries);
         enforced.retain(|entry| entry.is_on() && !entry.is_dry_run());
         let authors = services.budgets.authors();
-        // A removed event of a named key may be the report or list for which something is hidden.
-        let has_removal = authors.take_named_removal();
+        if authors.has_named_removal() {
+            self.evaluate_after_removal(&enforced, services, requests);
+        }
+
         let mut named = BTreeSet::new();
         for entry in &enforced {
             if let Some(keys) = entry.plugin().and_then(|plugin| plugin.shared.named.as_ref()) {
@@ -172,11 +174,6 @@ impl Hider {
             }
             let Some(state) = entry.hiding() else { continue };
             self.queue_initial(entry, state.take_initial(), requests);
-            if has_removal {
-                state.raise_revision();
-                let hidden = Selection { only_hidden: true, ..Selection::default() };
-                requests.push(&entry.id, vec![hidden]);
-            }
         }
         authors.set_named(&Vec::from_iter(named.iter().copied()));
         if let Some(selection) = self.of_newly_admitted(authors.listed(), named) {
@@ -188,6 +185,32 @@ impl Hider {
         // This includes plugins that fail to load. What they hid stays hidden, so that a broken update shows no spam.
         let plugins = enforced.iter().map(|entry| entry.id.clone()).collect();
         self.clean_if_changed(requests, plugins, services.owners.all());
+    }
+
+    /// A removed event of a named key may be the report or list for which something is hidden.
+    fn evaluate_after_removal(
+        &self,
+        enforced: &[&Arc<ChainEntry>],
+        services: &HostServices,
+        requests: &Requests,
+    ) {
+        // In this order, so that a pass in between always sees one of the two.
+        let states = || enforced.iter().filter_map(|entry| Some((entry, entry.hiding()?)));
+        states().for_each(|(_, state)| state.record_disruption());
+        services.budgets.authors().take_named_removal();
+
+        for (entry, state) in states() {
+            if entry.has_moderators()
+                && let Err(error) = self.store.keep_back_remembered(&entry.id)
+            {
+                tracing::warn!(plugin = %entry.id, %error, "cannot keep back what it has refused");
+            }
+
+            // Again, because a pass that began in between has not seen a removal that came after it.
+            state.record_disruption();
+            state.raise_revision();
+            requests.push(&entry.id, vec![Selection { only_hidden: true, ..Selection::default() }]);
+        }
     }
 
     /// Queues what a plugin has requested in its `init`.

@@ -31,6 +31,7 @@ use std::{
 use nostr_gateway_pipeline::{
     Direction, Namespace, Policy, PolicyWorker, StoreError, StreamScopes,
     metrics::{Metrics, PluginLabels, PluginStateLabels},
+    sending::PluginScopes,
 };
 use nostr_gateway_sys::tasks;
 
@@ -47,6 +48,7 @@ use super::{
     wasm::{compile_cache::CompileCache, engine::EngineError},
 };
 use crate::{LogPage, LogSelection};
+use entry::ChainEntry;
 pub use shared::ChainConfig;
 use shared::{Shared, SourceStamps};
 use version::ChainVersion;
@@ -214,12 +216,19 @@ impl PluginChain {
         self.shared.generation().entries.iter().map(|entry| entry.summary()).collect()
     }
 
-    /// The ids of the plugins whose decisions count: all that are neither disabled nor in a dry run.
-    pub fn enforced(&self) -> Vec<String> {
+    /// The plugins whose decisions count: all that are neither disabled nor in a dry run.
+    pub fn enforced(&self) -> PluginScopes {
+        let scope = |entry: &ChainEntry| {
+            // Its settings say whose objections it applies.
+            let manifest = if entry.has_moderators() { entry.manifest() } else { None };
+            let settings = manifest.map(|manifest| &manifest.config);
+            serde_json::json!([entry.applies_to, settings]).to_string()
+        };
+
         let generation = self.shared.generation();
         let entries =
             generation.entries.iter().filter(|entry| entry.is_on() && !entry.is_dry_run());
-        entries.map(|entry| entry.id.clone()).collect()
+        entries.map(|entry| (entry.id.clone(), scope(entry))).collect()
     }
 
     /// Returns details of one plugin, or `None` if there is none with this id. Reads files.

@@ -138,6 +138,9 @@ impl Merge<'_> {
         self.keep_reviews(&same).await?;
         self.keep_sending(is_later_state, &same, backup_head).await?;
         self.copy_rows(is_later_state).await?;
+        if is_later_state {
+            self.record_newer_events(backup_head).await?;
+        }
         Ok(unconfirmed)
     }
 

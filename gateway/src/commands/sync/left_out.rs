@@ -57,6 +57,10 @@ impl RelaySync {
             let causes = gateway.store.kept_back_counts().await?;
             left_out.release_commands = causes.iter().map(|(cause, _)| cause.command()).collect();
         }
+        let streams = gateway.saved_streams().store.sending_streams().await?;
+        if left_out.kept_back > 0 && streams.iter().any(|stream| stream.doubt_until.is_some()) {
+            left_out.release_commands.push("nostr-gateway problem retry stream_unsent".to_owned());
+        }
         Ok(())
     }
 

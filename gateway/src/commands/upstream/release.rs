@@ -16,7 +16,7 @@ use crate::{
 #[serde(deny_unknown_fields)]
 #[command(group = ArgGroup::new("cause").required(true))]
 pub struct UpstreamRelease {
-    /// What this plugin had hidden or rejected when it was turned off, or a moderator was dropped
+    /// What this plugin had hidden or rejected until it was off or narrowed, or lost a report
     #[arg(long, value_name = "ID", group = "cause")]
     plugin: Option<String>,
     /// What was banned, hidden, rejected or deleted until a restore
@@ -57,7 +57,7 @@ impl Command for UpstreamRelease {
         // Right after `plugin disable`, the gateway may still be showing its events again.
         if let Some(id) = self.plugin.clone()
             && !id.is_empty()
-            && !gateway.core()?.plugins.enforced().contains(&id)
+            && !gateway.core()?.plugins.enforced().contains_key(&id)
         {
             let store = gateway.store.clone();
             let undo_all = move || -> Result<(), CommandError> {

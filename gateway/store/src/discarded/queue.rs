@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use nostr_gateway_pipeline::sending::Rejected;
 use nostr_gateway_protocol::{EventId, TopicName};
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -13,7 +14,7 @@ use super::{NO_TOPIC, Record, insert};
 use crate::{
     event_rows,
     memory::topic_versions::ChangeTracker,
-    sending::kept_back,
+    sending::remembered,
     topic_members,
     write::{
         name_ids::NameIds,
@@ -26,8 +27,8 @@ const MAX_PENDING: usize = 10_000;
 
 pub(crate) enum Refused {
     FromPeer(Option<TopicName>, Record),
-    /// With the plugin that has rejected it.
-    FromRelay(EventId, String),
+    /// On its way from or to a relay, with the id of the plugin.
+    ByPlugin(EventId, Rejected, String),
 }
 
 #[derive(Default)]
@@ -72,8 +73,8 @@ impl DiscardQueue {
         for refused in pending {
             let (topic, record) = match refused {
                 Refused::FromPeer(topic, record) => (topic, record),
-                Refused::FromRelay(id, plugin) => {
-                    kept_back::remember(connection, id, "", &plugin)?;
+                Refused::ByPlugin(id, way, plugin) => {
+                    remembered::add_rejected(connection, id, way, &plugin)?;
                     continue;
                 }
             };

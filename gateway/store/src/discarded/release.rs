@@ -7,7 +7,7 @@
 //! No index has the causes or authors, so finding rows is slow. A reader does that, and short writer commands
 //! change them.
 
-use nostr_gateway_pipeline::{DiscardReason, StoreError};
+use nostr_gateway_pipeline::{DiscardReason, StoreError, sending::PluginScopes};
 use nostr_gateway_protocol::{EventId, TopicName};
 use nostr_gateway_sys::tasks;
 use rusqlite::{Connection, OptionalExtension, Params, params};
@@ -17,7 +17,7 @@ use crate::{
     Store,
     expired_versions::HAS_NO_PROOF,
     memory::topic_versions::ChangeTracker,
-    sending::kept_back,
+    sending::remembered,
     write::queue::{WriteCommand, WriteQueue},
 };
 
@@ -202,7 +202,7 @@ pub(crate) fn set_rules_fingerprint(
     connection: &Connection,
     writes: &WriteQueue,
     rules: i64,
-    enforced: Vec<String>,
+    enforced: PluginScopes,
 ) -> Result<u64, StoreError> {
     use DiscardReason::{Evicted, EvictedStranger, Held, Refused};
     let sql = "SELECT 1 FROM state WHERE name = 'rules' AND value = ?1";
@@ -212,7 +212,7 @@ pub(crate) fn set_rules_fingerprint(
 
     // This also commits the queued refusals of the old rules.
     let keep_back = Box::new(move |connection: &Connection, _: &ChangeTracker| {
-        Ok(kept_back::keep_rejected(connection, &enforced)? as u64)
+        Ok(remembered::apply_scopes(connection, &enforced)? as u64)
     });
     writes.send_and_wait(|answer| WriteCommand::Run(keep_back, answer))?;
 

@@ -21,8 +21,7 @@ use rusqlite::{Connection, Params, params};
 use crate::{
     event_rows,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
-    sending::kept_back,
-    sending::marks,
+    sending::{kept_back, marks, remembered},
 };
 
 /// Whether any event is hidden.
@@ -123,6 +122,8 @@ pub(crate) fn apply(
     let may_be_hidden = match outcome {
         WriteOutcome::New(row) => {
             let row = row.cast_signed();
+            kept_back::add_if_held(connection, write)?;
+            remembered::end_left_out(connection, write)?;
             let is_marked = write.origin == Origin::Import
                 && marks::hide_imported(connection, row, &write.event.id)?;
             by_id::restore(connection, memory, row, &write.event)?

@@ -10,8 +10,12 @@ use nostr_gateway_protocol::{Filter, PublicKey, VerifiedEvent};
 use rusqlite::{Connection, OptionalExtension};
 
 use crate::{
-    Store, event_rows, memory::topic_versions::ChangeTracker, query, read::reader_pool::TimeSlice,
-    sending::kept_back, write::queue::WriteCommand,
+    Store, event_rows,
+    memory::topic_versions::ChangeTracker,
+    query,
+    read::reader_pool::TimeSlice,
+    sending::{kept_back, remembered},
+    write::queue::WriteCommand,
 };
 
 /// A longer snapshot would keep the write-ahead log from restarting.
@@ -73,12 +77,12 @@ impl HidingStore for Store {
 
     fn change_hiding(&self, changes: Vec<HidingChange>) -> Result<(), StoreError> {
         let result = self.write_hidden(move |connection, changed| {
-            for HidingChange { row, old, new, orphaned } in &changes {
+            for HidingChange { row, old, new, undecided } in &changes {
                 for hide in old.iter().filter(|hide| !new.contains(hide)) {
                     let was_hidden =
                         super::end_one(connection, changed, row.cast_signed(), hide)? > 0;
                     if was_hidden
-                        && (orphaned.contains(hide) || is_by_banned_key(connection, hide)?)
+                        && (undecided.contains(hide) || is_by_banned_key(connection, hide)?)
                     {
                         let (place, plugin) = super::key(hide);
                         kept_back::add(connection, row.cast_signed(), place, plugin)?;
@@ -107,6 +111,14 @@ impl HidingStore for Store {
         self.write_hidden(move |connection, _| {
             Ok(kept_back::replace_hiding(connection, &plugin, UNDO_CHUNK)? as u64)
         })
+    }
+
+    fn keep_back_remembered(&self, plugin: &str) -> Result<(), StoreError> {
+        let plugin = plugin.to_owned();
+        let keep_back = Box::new(move |connection: &Connection, _: &ChangeTracker| {
+            Ok(remembered::keep_back(connection, |id| id == plugin)? as u64)
+        });
+        self.writes.send_and_wait(|answer| WriteCommand::Run(keep_back, answer)).map(drop)
     }
 
     fn show_authors(&self, authors: Vec<PublicKey>) -> Result<(), StoreError> {
@@ -141,7 +153,7 @@ impl Store {
     }
 }
 
-/// A ban deletes the reports of a moderator, which looks to a plugin as if they were withdrawn.
+/// A ban deletes the reports of a moderator, also of one that the plugin has not named.
 fn is_by_banned_key(connection: &Connection, hide: &Hide) -> rusqlite::Result<bool> {
     let Some(key) = hide.by else { return Ok(false) };
     let sql = "SELECT 1 FROM moderation WHERE list = 'banned_pubkeys' AND item = ?1";

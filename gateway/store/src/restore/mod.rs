@@ -11,7 +11,7 @@ use nostr_gateway_protocol::{EventId, TopicName};
 
 pub use aside::{Aside, StoredRequest};
 pub use rows::TableRows;
-pub use sending::{UnsentEvent, Withholdings};
+pub use sending::{NewerEvents, UnsentEvent, Withholdings};
 
 use crate::{Store, event_rows, review_queue};
 

@@ -1,18 +1,25 @@
 //! Reads from the previous data what was kept from relays, and what was still to be sent.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use nostr_gateway_pipeline::{
     DiscardReason, Placement, Seq, StoreError,
     sending::{LiveProgress, SendingStream},
 };
-use nostr_gateway_protocol::{Event, EventId};
+use nostr_gateway_protocol::{
+    Event, EventId,
+    kinds::{DELETION, VANISH},
+};
 use rusqlite::Connection;
 
 use super::Aside;
 use crate::{
     Store, audience, discarded, event_rows,
-    sending::{owed::OwedEvents, streams},
+    sending::{
+        owed::{OwedEvents, OwedTo},
+        remembered::{self, LEFT_OUT},
+        removed_unsent, streams,
+    },
 };
 
 /// A stored event that has yet to leave.
@@ -21,6 +28,15 @@ pub struct UnsentEvent {
     pub seq: Seq,
     pub event: Event,
     pub placement: Placement,
+}
+
+/// What streams have made of the events that are newer than the backup.
+#[derive(Default)]
+pub struct NewerEvents {
+    /// They are still owed to the relay with this URL.
+    owed: Vec<(EventId, Arc<str>)>,
+    /// They were left out for their time, but an import would count as their writing.
+    left_out: Vec<EventId>,
 }
 
 /// The decisions against events and authors, as the columns `item`, `place` and `plugin` of `kept_back`.
@@ -38,8 +54,10 @@ fn withholdings(connection: &Connection) -> rusqlite::Result<Withholdings> {
          WHERE cause & 15 IN ({deleted}, {rejected}, {held}) AND id NOT IN (SELECT id FROM review_queue)"
     );
     if connection.table_exists(None, "kept_back")? {
-        sql += " UNION ALL SELECT item, place, plugin FROM kept_back \
-                UNION ALL SELECT id, '', '' FROM upstream_dropped WHERE cause = 'withheld'";
+        sql += &format!(
+            " UNION ALL SELECT item, place, plugin FROM kept_back WHERE cause NOT NULL OR place <> '{LEFT_OUT}' \
+             UNION ALL SELECT id, '', '' FROM upstream_dropped WHERE cause = 'withheld'"
+        );
     }
     connection
         .prepare(&sql)?
@@ -91,6 +109,42 @@ impl Aside {
         Ok(events)
     }
 
+    /// Examines the events after the end of the backup's log.
+    pub fn newer_events(&self, backup_head: Seq) -> NewerEvents {
+        // Damage is a common reason for a restore, so what was found until then counts.
+        let mut newer = NewerEvents::default();
+        if let Err(error) = self.add_newer_events(backup_head, &mut newer) {
+            tracing::warn!("cannot examine all newer events of the previous data: {error}");
+        }
+        newer
+    }
+
+    fn add_newer_events(
+        &self,
+        backup_head: Seq,
+        newer: &mut NewerEvents,
+    ) -> Result<(), StoreError> {
+        let owed = OwedEvents::load(&self.0, &LiveProgress::default())?;
+        if !owed.has_streams() {
+            return Ok(());
+        }
+
+        let mut select = self.0.prepare("SELECT row, id FROM events WHERE row > ?1")?;
+        for found in select.query_map([backup_head.cast_signed()], |row| row.try_into())? {
+            let (row, id): (i64, [u8; 32]) = found?;
+            let urls =
+                Vec::from_iter(owed.of_row(&self.0, row)?.into_iter().filter_map(|to| match to {
+                    OwedTo::Stream(url) => Some(url),
+                    OwedTo::Topic(_) | OwedTo::Delivery => None,
+                }));
+            if urls.is_empty() && owed.is_from_other_time(&self.0, row)? {
+                newer.left_out.push(EventId(id));
+            }
+            newer.owed.extend(urls.into_iter().map(|url| (EventId(id), url)));
+        }
+        Ok(())
+    }
+
     fn add_owed_rows(&self, rows: &mut BTreeSet<i64>) -> Result<(), StoreError> {
         // An earlier format has only the cursors of streams, so all that one has not passed may be owed.
         let passed: i64 = if self.0.table_exists(None, "upstream_records")? {
@@ -117,6 +171,29 @@ impl Aside {
 }
 
 impl Store {
+    /// For those of these events that the restored data lacks: reports the owed ones, and remembers the others.
+    pub async fn record_newer_events(&self, newer: NewerEvents) -> Result<(), StoreError> {
+        let saved = self.change(move |connection| {
+            for id in &newer.left_out {
+                if event_rows::row_of(connection, id)?.is_none() {
+                    remembered::add_left_out(connection, *id)?;
+                }
+            }
+            removed_unsent::add_after_restore(connection, &newer.owed)
+        });
+        saved.await.map(drop)
+    }
+
+    /// Makes what the outbox has not sent wait for the operator, because later bans and deletions are not known. A
+    /// request to delete must reach what was sent, whatever has happened since.
+    pub async fn doubt_outbox(&self) -> Result<(), StoreError> {
+        let sql = "UPDATE deliveries SET state = 'failed', detail = 'a restore has lost whether it was banned or deleted' \
+                   WHERE state = 'pending' AND channel IN ('outbox', 'relay') AND NOT EXISTS (SELECT 1 FROM events \
+                       WHERE substr(events.id, 1, 8) = substr(deliveries.id, 1, 8) AND events.id = deliveries.id \
+                       AND kind IN (?1, ?2))";
+        self.change(move |connection| connection.execute(sql, [DELETION, VANISH])).await.map(drop)
+    }
+
     /// Keeps back what the previous data kept from relays, unless the restored data does so itself.
     pub async fn keep_withholdings(&self, previous: Withholdings) -> Result<(), StoreError> {
         let saved = self.change(move |connection| {

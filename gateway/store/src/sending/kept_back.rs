@@ -1,12 +1,13 @@
 //! The table `kept_back`: events that no relay gets until someone decides about them.
 //!
 //! It has ids and keys, not rows, because such an event may not be stored yet. A row without a cause keeps nothing
-//! back. It only remembers a plugin's decision that no other table has, in case that plugin is turned off.
+//! back; see [`super::remembered`].
 
 use std::collections::HashSet;
 
 use nostr_gateway_pipeline::{
-    DiscardReason, StoreError,
+    Origin, StoreError, Write,
+    review::FROM_REMOVED_MEMBER,
     sending::{KeptBack, KeptBackCause},
 };
 use nostr_gateway_protocol::{
@@ -16,11 +17,8 @@ use nostr_gateway_protocol::{
 };
 use rusqlite::{Connection, Params, Row};
 
-use super::streams;
-use crate::{Store, discarded, event_rows, memory::topic_versions::ChangeTracker};
+use crate::{Store, event_rows, memory::topic_versions::ChangeTracker};
 
-/// Limit on the rows without a cause. Anyone can cause them.
-const MAX_REMEMBERED: u32 = 10_000;
 /// Rows that are released per commit.
 const RELEASE_CHUNK: u32 = 2_000;
 
@@ -38,6 +36,7 @@ pub enum Release {
 fn columns(cause: &KeptBackCause) -> (&'static str, Option<String>) {
     match cause {
         KeptBackCause::Plugin(id) => ("plugin", Some(id.clone())),
+        KeptBackCause::Review => ("review", None),
         KeptBackCause::Restore => ("restore", None),
         KeptBackCause::Import => ("import", None),
     }
@@ -46,6 +45,7 @@ fn columns(cause: &KeptBackCause) -> (&'static str, Option<String>) {
 fn read_cause(row: &Row<'_>) -> rusqlite::Result<KeptBackCause> {
     Ok(match row.get_ref("cause")?.as_str()? {
         "plugin" => KeptBackCause::Plugin(row.get("plugin")?),
+        "review" => KeptBackCause::Review,
         "import" => KeptBackCause::Import,
         _ => KeptBackCause::Restore,
     })
@@ -127,63 +127,14 @@ pub(crate) fn replace_hiding(
     connection.execute(&format!("DELETE FROM hidden WHERE {CHUNK}"), (plugin, max))
 }
 
-/// Remembers how plugins hide an event that is about to be evicted.
-pub(crate) fn remember_hiding(
-    connection: &Connection,
-    row: i64,
-    id: EventId,
-) -> rusqlite::Result<()> {
-    let mut select = connection
-        .prepare_cached("SELECT place, plugin FROM hidden WHERE event = ?1 AND plugin <> ''")?;
-    for hide in select.query_map([row], |row| <(String, String)>::try_from(row))? {
-        let (place, plugin) = hide?;
-        remember(connection, id, &place, &plugin)?;
+/// Keeps a new event back if a peer or a relay has delivered it again while it waits for review.
+pub(crate) fn add_if_held(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
+    if !write.is_approved && !matches!(write.origin, Origin::Client { .. } | Origin::Import) {
+        let sql = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) \
+                   SELECT id, '', '', 'review' FROM review_queue WHERE id = ?1 AND reason <> ?2";
+        connection.prepare_cached(sql)?.execute((write.event.id.0, FROM_REMOVED_MEMBER))?;
     }
     Ok(())
-}
-
-/// Remembers a plugin's decision against an event that is not stored, and may be fetched again.
-pub(crate) fn remember(
-    connection: &Connection,
-    id: EventId,
-    place: &str,
-    plugin: &str,
-) -> rusqlite::Result<()> {
-    if streams::any(connection)? {
-        let sql = "INSERT OR IGNORE INTO kept_back (item, place, plugin) VALUES (?1, ?2, ?3)";
-        connection.prepare_cached(sql)?.execute((id.0, place, plugin))?;
-
-        let sql = "DELETE FROM kept_back WHERE number = (SELECT max(number) FROM kept_back) - ?1 AND cause ISNULL";
-        connection.prepare_cached(sql)?.execute([MAX_REMEMBERED])?;
-    }
-    Ok(())
-}
-
-/// Keeps back what the plugins have rejected that are no longer among these, before it is fetched again.
-pub(crate) fn keep_rejected(
-    connection: &Connection,
-    enforced: &[String],
-) -> rusqlite::Result<usize> {
-    const IS_OFF: &str = "plugin NOT NULL AND plugin NOT IN (SELECT value FROM json_each(?1))";
-    if !streams::any(connection)? {
-        return Ok(0);
-    }
-    let enforced = serde_json::json!(enforced).to_string();
-
-    // An event that is stored by now was accepted while the plugin was on.
-    let remembered = format!(
-        "UPDATE kept_back SET cause = 'plugin' WHERE cause ISNULL AND {IS_OFF} \
-         AND NOT EXISTS (SELECT 1 FROM events WHERE substr(id, 1, 8) = substr(item, 1, 8) AND id = item)"
-    );
-    connection.execute(&remembered, [&enforced])?;
-
-    let of_peers = format!(
-        "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) \
-         SELECT id, coalesce(name, ''), plugin, 'plugin' FROM gone LEFT JOIN topics USING (topic) \
-         WHERE cause & 15 IN (?2, ?3) AND {IS_OFF} AND id NOT IN (SELECT id FROM review_queue)"
-    );
-    let [rejected, held] = [DiscardReason::Rejected, DiscardReason::Held].map(discarded::number);
-    connection.execute(&of_peers, (&enforced, rejected, held))
 }
 
 /// Deletes the rows that meet an SQL condition, and has the streams look at their events again.

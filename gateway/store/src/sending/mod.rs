@@ -4,6 +4,7 @@ pub(crate) mod dropped;
 pub(crate) mod kept_back;
 pub(crate) mod marks;
 pub(crate) mod owed;
+pub(crate) mod remembered;
 pub(crate) mod removed_unsent;
 pub(crate) mod streams;
 
@@ -40,6 +41,17 @@ impl SendStore for Store {
         saved.map_ok(drop).boxed()
     }
 
+    fn record_plugin_list(
+        &self,
+        stream: String,
+        plugins: Option<Vec<String>>,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        let saved = self.tables.change(move |connection, _| {
+            remembered::apply_plugin_list(connection, &stream, plugins.as_deref())
+        });
+        saved.map_ok(drop).boxed()
+    }
+
     fn save_answers(
         &self,
         of: StreamRelay,
@@ -69,8 +81,11 @@ impl SendStore for Store {
         &self,
         ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<HashSet<EventId>, StoreError>> {
+        let memory = self.memory.clone();
         self.query(move |connection| {
-            Ok(kept_back::among(&*connection.unchecked_transaction()?, &ids)?)
+            let mut kept = kept_back::among(&*connection.unchecked_transaction()?, &ids)?;
+            kept.extend(owed::in_doubt_among(connection, &memory.senders, &ids)?);
+            Ok(kept)
         })
     }
 

@@ -5,7 +5,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use nostr_gateway_pipeline::{
     LogEntry, PrivateTopics, Seq, StoreError,
-    sending::{LiveProgress, PublishSelection},
+    sending::{Exclusion, LiveProgress, PublishSelection},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName, context, kinds, references::Reference};
 use nostr_gateway_sys::clock::unix_now;
@@ -74,7 +74,7 @@ impl OwedEvents {
             owed.extend(unconfirmed_topics(connection, row)?.into_iter().map(OwedTo::Topic));
         }
 
-        if !self.relays.is_empty() {
+        if self.has_streams() {
             let mut urls = dropped::urls_owed(connection, row)?;
             urls.retain(|url| self.relays.iter().any(|one| one.relay.url == *url));
             owed.extend(urls.into_iter().map(OwedTo::Stream));
@@ -94,6 +94,78 @@ impl OwedEvents {
         owed.dedup();
         Ok(owed)
     }
+
+    pub const fn has_streams(&self) -> bool {
+        !self.relays.is_empty()
+    }
+
+    /// Whether a stream stops the event in this row, because it may have been banned or hidden.
+    fn is_in_doubt(&self, connection: &Connection, row: i64) -> Result<bool, StoreError> {
+        for entry in query::entries_of(connection, row, 0)? {
+            for relay in &self.relays {
+                if !relay.choose(&entry, unix_now()).is_ok_and(|chosen| chosen.is_in_doubt()) {
+                    continue;
+                }
+
+                // In the order in which a sender moves it along, so that it is always found in one of them.
+                let is_unsaved = || {
+                    let Some(progress) = &relay.progress else { return false };
+                    progress
+                        .lock()
+                        .unsaved
+                        .dropped
+                        .iter()
+                        .any(|dropped| dropped.id == entry.event.id)
+                };
+                if relay.is_open(entry.seq)
+                    || is_unsaved()
+                    || dropped::urls_owed(connection, row)?.contains(&relay.relay.url)
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a stream leaves out the event in this row only because of when it was written.
+    pub fn is_from_other_time(
+        &self,
+        connection: &Connection,
+        row: i64,
+    ) -> Result<bool, StoreError> {
+        use Exclusion::{BeforeChange, BeforeStart, OnlyReceivedThen, OnlyReceives};
+        let entries = query::entries_of(connection, row, 0)?;
+        let mut choices = entries
+            .iter()
+            .flat_map(|entry| self.relays.iter().map(|relay| relay.choose(entry, unix_now())));
+        Ok(choices.any(|choice| {
+            matches!(choice, Err(BeforeStart | BeforeChange | OnlyReceivedThen | OnlyReceives))
+        }))
+    }
+}
+
+/// Those of these events that a stream stops because they are in doubt. A snapshot would miss what senders save
+/// during the call.
+pub(super) fn in_doubt_among(
+    connection: &Connection,
+    live: &LiveProgress,
+    ids: &[EventId],
+) -> Result<Vec<EventId>, StoreError> {
+    let mut in_doubt = Vec::new();
+    if streams::load_doubt(connection)?.is_none() {
+        return Ok(in_doubt);
+    }
+
+    let owed = OwedEvents::load(connection, live)?;
+    for id in ids {
+        if let Some(row) = event_rows::row_of(connection, id)?
+            && owed.is_in_doubt(connection, row)?
+        {
+            in_doubt.push(*id);
+        }
+    }
+    Ok(in_doubt)
 }
 
 /// Moves a topic's confirmed position up to `seq`, but not past an own event from before the Unix time `since`.

@@ -114,7 +114,7 @@ pub(super) fn save_cursor(
     ])
 }
 
-fn load_doubt(connection: &Connection) -> rusqlite::Result<Option<Moment>> {
+pub(super) fn load_doubt(connection: &Connection) -> rusqlite::Result<Option<Moment>> {
     let mut select = connection.prepare_cached("SELECT value FROM state WHERE name = ?1")?;
     let mut number =
         |name: &str| select.query_row([name], |row| row.get(0).map(i64::cast_unsigned));

@@ -101,6 +101,7 @@ impl World {
             },
             is_known: true,
             is_expired: false,
+            is_approved: false,
             hides: Vec::new(),
             deferred: None,
             account: None,

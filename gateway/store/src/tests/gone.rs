@@ -181,7 +181,7 @@ async fn refusals_are_recorded_until_the_rules_change() {
     let refused: Vec<_> = (1..50).map(|n| author.verified(n, 1, &[], "refused")).collect();
     let tell = async |store: &Arc<Store>, rules| {
         let store = store.clone();
-        tasks::blocking(move || store.set_rules_fingerprint(rules, Vec::new()))
+        tasks::blocking(move || store.set_rules_fingerprint(rules, Default::default()))
             .await
             .unwrap()
             .unwrap();
@@ -223,7 +223,10 @@ async fn only_refusals_are_deleted_and_in_steps() {
     flush(&store).await;
     let commits = store.metrics.store_commits.get();
     let told = store.clone();
-    tasks::blocking(move || told.set_rules_fingerprint(7, Vec::new())).await.unwrap().unwrap();
+    tasks::blocking(move || told.set_rules_fingerprint(7, Default::default()))
+        .await
+        .unwrap()
+        .unwrap();
     assert!(store.metrics.store_commits.get() > commits + 3, "expected several steps");
     // Events with even numbers are in topic x.
     assert_eq!(ids(&store, TopicPart::Rest).await, sorted(kept.iter().collect()));

@@ -19,7 +19,7 @@ fn by_plugin(place: Option<&str>) -> Hide {
 
 fn hide(store: &Store, row: Seq, place: Option<&str>) {
     let change =
-        HidingChange { row, old: Vec::new(), new: vec![by_plugin(place)], orphaned: Vec::new() };
+        HidingChange { row, old: Vec::new(), new: vec![by_plugin(place)], undecided: Vec::new() };
     store.change_hiding(vec![change]).unwrap();
 }
 
@@ -114,7 +114,12 @@ async fn every_way_of_showing_an_event_again_logs_it_for_streams() {
     };
     let replace = |old: Hide, new: Vec<Hide>| {
         store
-            .change_hiding(vec![HidingChange { row: 1, old: vec![old], new, orphaned: Vec::new() }])
+            .change_hiding(vec![HidingChange {
+                row: 1,
+                old: vec![old],
+                new,
+                undecided: Vec::new(),
+            }])
             .unwrap();
     };
     let undo = || assert_eq!(store.undo_hiding("p").unwrap(), 1);

@@ -29,6 +29,7 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
             in_flight: 2 * events.len(),
             is_known: true,
             is_expired: false,
+            is_approved: false,
             hides: Vec::new(),
             deferred: None,
             account: None,

@@ -84,6 +84,7 @@ async fn authors_without_events_are_deleted() {
                 in_flight: 1_000,
                 is_known: true,
                 is_expired: false,
+                is_approved: false,
                 hides: Vec::new(),
                 deferred: None,
                 account: None,

@@ -179,6 +179,7 @@ pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Resul
         placement: limit,
         is_known: false,
         is_expired: false,
+        is_approved: write.is_approved,
         deferred: None,
         hides: write.hides.clone(),
         account: account.clone(),

@@ -222,6 +222,7 @@ mod tests {
             placement: Placement::new(Audience::Public, Vec::new()),
             is_known: true,
             is_expired: false,
+            is_approved: false,
             hides: Vec::new(),
             deferred: None,
             account: None,

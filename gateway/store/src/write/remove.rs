@@ -13,7 +13,7 @@ use crate::{
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
     removed_private, review_queue,
-    sending::{dropped, kept_back},
+    sending::{dropped, remembered},
     tag_index::{self, TagIndex},
     tag_keys::tag_key,
     totals::WHOLE_STORE,
@@ -75,9 +75,7 @@ pub(crate) fn remove_row(
     if event.identifier().is_some() {
         connection.prepare_cached("DELETE FROM older_versions WHERE event = ?1")?.execute([row])?;
     }
-    if why == DiscardReason::Evicted {
-        kept_back::remember_hiding(connection, row, event.id)?;
-    }
+    remembered::before_removal(connection, row, event.id, why)?;
     hidden::clear(connection, row)?;
     dropped::clear(connection, event.id)?;
     files::notes::remove(connection, changed, &event.id)?;

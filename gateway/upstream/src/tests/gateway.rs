@@ -85,7 +85,7 @@ impl Gateway {
             refusals: Default::default(),
         })
         .unwrap();
-        let egress = Arc::new(EgressPolicy::new(Arc::new(NoPlugins)));
+        let egress = Arc::new(EgressPolicy::new(Arc::new(NoPlugins), |_, _| ()));
         let tables = Arc::new(Instantaneous(Arc::new(store.upstream_tables())));
         let setup = Arc::new(StreamSetup {
             relays: Relays::new(tables.clone(), egress.clone()),

@@ -177,6 +177,7 @@ impl<T: SendStore> SendStore for Instantaneous<T> {
     forward! {
         sending_streams() -> Vec<SendingStream>;
         save_streams(streams: Vec<SendingStream>) -> ();
+        record_plugin_list(stream: String, plugins: Option<Vec<String>>) -> ();
         save_answers(of: StreamRelay, cursor: Option<PublishCursor>, answers: Answers) -> ();
         entries_of(id: EventId) -> Vec<LogEntry>;
         kept_back_among(ids: Vec<EventId>) -> std::collections::HashSet<EventId>;

@@ -1,10 +1,11 @@
 //! Restores, repairs, limits, and the passing of time.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use nostr_gateway_tests::{GatewayBuilder, RawClient, events, libfaketime, plugins::replace};
 use nostr_sdk::Keys;
-use serde_json::Value;
+use serde_json::{Value, json};
+use tokio::process::Command;
 
 use super::{
     cell::{
@@ -18,6 +19,7 @@ use super::{
         wait_for_problem, wait_until_visible,
     },
 };
+use crate::GATEWAY;
 
 /// The control. It also checks that the commands know what is owed.
 pub async fn nothing(cell: &mut Cell) {
@@ -61,6 +63,9 @@ pub async fn restore_into_empty_directory(cell: &mut Cell) {
     cell.resume_relay().await;
     cell.command("restore backup").await;
     wait_until_visible(&cell.gateway.url(), &between, true).await;
+    let filter = json!({"ids": [between.id, owed.id]});
+    let sync = format!("sync {} --direction up --filter {filter}", cell.relay.url());
+    assert_says(&run(&cell.gateway, &sync).await, "2 kept back");
     cell.check().await;
 
     // A retry sends what is listed by then.
@@ -72,6 +77,63 @@ pub async fn restore_into_empty_directory(cell: &mut Cell) {
     run(&cell.gateway, "problem retry stream_unsent bridge").await;
     cell.expect(&between, Sent);
     cell.expect(&owed, Sent);
+    cell.check().await;
+}
+
+pub async fn restore_outbox_into_empty_directory(cell: &mut Cell) {
+    run(&cell.gateway, "backup backup --with-key").await;
+    cell.gateway.stop().await;
+    let owed = cell.event("owed");
+    cell.expect(&owed, Withheld);
+
+    fs::remove_dir_all(cell.gateway.data_dir()).unwrap();
+    cell.resume_relay().await;
+    cell.command("restore backup").await;
+    cell.check().await;
+
+    wait_for_problem(&cell.gateway, "delivery_failed").await;
+    run(&cell.gateway, "problem retry delivery_failed").await;
+    cell.expect(&owed, Sent);
+    cell.check().await;
+}
+
+/// A member's owed note is not kept, so it is reported until the member brings it back.
+pub async fn restore_without_fetched(cell: &mut Cell) {
+    run(&cell.gateway, "backup backup").await;
+    let fetched = note("fetched after the backup");
+    let mut member = cell.member_with(&fetched, Sent).await;
+    wait_until_visible(&cell.gateway.url(), &fetched, true).await;
+    member.stop().await;
+
+    cell.command("restore backup --force").await;
+    wait_for_problem(&cell.gateway, "unsent_removed").await;
+
+    member.resume().await;
+    cell.synchronize().await;
+    cell.check().await;
+    assert!(eventually(async || !has_problem(&cell.gateway, "unsent_removed").await).await);
+}
+
+/// Runs the commands that `restore` prints. An import counts as writing, but not for what the stream had left out.
+pub async fn import_previous_data(cell: &mut Cell) {
+    run(&cell.gateway, "backup backup").await;
+    let past = cell.sign("before the stream", cell.now() - 10 * DAY_S);
+    let mut member = cell.member_with(&past, Withheld).await;
+    wait_until_visible(&cell.gateway.url(), &past, true).await;
+    member.stop().await;
+
+    let output = cell.command("restore backup --force").await;
+    let mut words = output.split_whitespace().map(|word| word.trim_matches('\''));
+    let file = words.find(|word| word.ends_with("events.jsonl")).unwrap();
+    let folder = Path::new(file).parent().unwrap();
+    let mut export = Command::new(GATEWAY.as_str());
+    export.env_remove("NOSTR_GATEWAY_BINARY");
+    export.arg("--data-dir").arg(folder).arg("--config").arg(cell.gateway.config_file());
+    let exported = export.args(["export", "--output", file]).output().await.unwrap();
+    assert!(exported.status.success(), "{exported:?}");
+
+    run(&cell.gateway, &format!("import --budget {file}")).await;
+    wait_until_visible(&cell.gateway.url(), &past, true).await;
     cell.check().await;
 }
 

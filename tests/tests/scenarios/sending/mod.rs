@@ -102,12 +102,15 @@ table! {
         Outbox, Running | Stopped, data::restore();
         Stream, Running | Stopped, data::restore();
         Topic,  Running | Stopped, data::restore();
+        Stream, Running | Stopped, data::restore_without_fetched();
     }
     a_restore_sends_nothing_that_was_kept_back {
         Stream, Running | Stopped, moderation::restore_after(Ban);
         Stream, Running | Stopped, moderation::restore_after(Delete);
         Stream, Running | Stopped, moderation::restore_after(Hide);
         Stream,           Stopped, data::restore_into_empty_directory();
+        Outbox,           Stopped, data::restore_outbox_into_empty_directory();
+        Stream,           Stopped, data::import_previous_data();
     }
     a_repair_changes_nothing_about_sending {
         Inbox,            Stopped, data::repair();
@@ -160,7 +163,19 @@ table! {
         Stream, Running | Stopped, moderation::rejecting_plugin("disable");
         Stream, Running | Stopped, moderation::rejecting_plugin("remove");
     }
-    losing_a_moderator_sends_nothing {
+    narrowing_a_plugin_sends_nothing {
+        Stream, Running | Stopped, moderation::narrow_hiding_plugin("topics=garden");
+        Stream, Running,           moderation::narrow_hiding_plugin("origins=upstream");
+        Stream, Running | Stopped, moderation::narrow_rejecting_plugin();
+        Stream, Running,           moderation::take_plugin_from_stream();
+    }
+    what_a_plugin_has_held_or_withheld_waits_for_a_decision {
+        Stream, Running | Stopped, moderation::holding_plugin();
+        Stream, Running | Stopped, moderation::outgoing_plugin();
+    }
+    losing_a_moderator_or_a_report_sends_nothing {
+        Stream, Running | Stopped, moderation::remove_report(Delete);
+        Stream, Running,           moderation::drop_moderator_of_dropped_note();
         Stream, Running,           moderation::drop_moderator();
         Stream, Running | Stopped, moderation::ban_moderator();
     }

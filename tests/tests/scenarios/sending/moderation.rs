@@ -1,7 +1,8 @@
 //! Changes that keep events back, and those that must or must not send them later.
 
-use nostr_gateway_tests::events;
+use nostr_gateway_tests::{ScriptedRelay, events};
 use nostr_sdk::{Event, Keys};
+use serde_json::json;
 
 use super::{
     cell::{
@@ -9,7 +10,10 @@ use super::{
         Fate::{Sent, Withheld},
         Way,
     },
-    support::{assert_says, keep_file, note, release, run, wait_until_visible},
+    destination::neighbor,
+    support::{
+        assert_says, eventually, keep_file, note, publish, relay, release, run, wait_until_visible,
+    },
 };
 
 #[derive(Clone, Copy)]
@@ -156,17 +160,128 @@ pub async fn ban_moderator(cell: &mut Cell) {
     let moderator = Keys::generate();
     let (reported, _) = report_by(cell, &moderator).await;
     cell.command(&format!("ban {}", moderator.public_key())).await;
-    wait_until_visible(&cell.gateway.topic_url("town"), &reported, true).await;
-
-    let output = run(&cell.gateway, "upstream show bridge").await;
-    stays_until_released(cell, &reported, &output, "moderators").await;
+    stays_as_shown(cell, &reported, "moderators").await;
 }
 
-pub async fn rejecting_plugin(cell: &mut Cell, verb: &str) {
+pub async fn remove_report(cell: &mut Cell, action: Action) {
+    let (reported, report) = report(cell).await;
+    cell.command(&action.command(cell.way, &report)).await;
+    stays_as_shown(cell, &reported, "moderators").await;
+}
+
+pub async fn narrow_hiding_plugin(cell: &mut Cell, scope: &str) {
+    let (reported, _) = report(cell).await;
+    cell.command(&format!("plugin set moderators {scope}")).await;
+    stays_as_shown(cell, &reported, "moderators").await;
+}
+
+/// Adds the stream `source`, which fetches this note from another relay. Returns once it has refused the note.
+async fn refuse_from_relay(cell: &mut Cell, event: &Event, keys: &str) -> ScriptedRelay {
+    let source = relay().await;
+    source.store(event);
+    cell.expect(event, Withheld);
+    let url = source.url();
+    cell.append(&format!(
+        "[[upstream]]\nname = 'source'\nurls = ['{url}']\ntopics = ['town']\n{keys}\n"
+    ));
+    run(&cell.gateway, "config reload").await;
+
+    let is_refused =
+        async || run(&cell.gateway, "refused --json").await.contains(&event.id.to_hex());
+    assert!(eventually(is_refused).await, "the note is not refused");
+    source
+}
+
+pub async fn drop_moderator_of_dropped_note(cell: &mut Cell) {
+    report(cell).await;
+    let dropped = note("dropped");
+    let tags: &[&[&str]] = &[&["p", &dropped.pubkey.to_hex(), "spam"]];
+    cell.publish(&events::event(&cell.user, 1_984, "of a key", tags, cell.now()), Withheld).await;
+    let _source = refuse_from_relay(cell, &dropped, "drop_hidden = true").await;
+
+    run(&cell.gateway, &format!("topic moderators town --remove {}", cell.user.public_key())).await;
+    cell.gateway.stop().await;
+    cell.gateway.resume().await;
+    wait_until_visible(&cell.gateway.topic_url("town"), &dropped, true).await;
+    cell.check().await;
+}
+
+/// Restarts the gateway with a blocklist for the word "rejected".
+async fn add_blocklist(cell: &mut Cell) {
     cell.gateway.stop().await;
     cell.gateway.configure(|builder| keep_file(builder).blocklist(&[], &["rejected"]));
     cell.resume_relay().await;
     cell.gateway.resume().await;
+}
+
+pub async fn narrow_rejecting_plugin(cell: &mut Cell) {
+    add_blocklist(cell).await;
+    let rejected = note("rejected");
+    let _member = cell.member_with(&rejected, Withheld).await;
+    cell.check().await;
+
+    cell.command("plugin set blocklist topics=garden").await;
+    cell.synchronize().await;
+    stays_as_shown(cell, &rejected, "blocklist").await;
+}
+
+pub async fn take_plugin_from_stream(cell: &mut Cell) {
+    add_blocklist(cell).await;
+    let rejected = note("rejected");
+    let _source = refuse_from_relay(cell, &rejected, "plugins = ['blocklist']").await;
+
+    run(&cell.gateway, "plugin add moderators --grant kv,lookup,hiding,known-authors").await;
+    cell.edit_file("plugins = ['blocklist']", "plugins = ['moderators']").await;
+    stays_as_shown(cell, &rejected, "blocklist").await;
+}
+
+pub async fn outgoing_plugin(cell: &mut Cell) {
+    add_blocklist(cell).await;
+    run(&cell.gateway, "plugin set blocklist directions=to-upstream").await;
+    let rejected = cell.write("rejected", Withheld).await;
+    cell.check().await;
+
+    let output = cell.command("plugin disable blocklist").await;
+    let filter = json!({"ids": [rejected.id]});
+    run(&cell.gateway, &format!("sync {} --direction up --filter {filter}", cell.relay.url()))
+        .await;
+    stays_until_released(cell, &rejected, &output, "blocklist").await;
+}
+
+/// The member delivers the held note again once the plugin is off.
+pub async fn holding_plugin(cell: &mut Cell) {
+    run(&cell.gateway, &format!("owner add {}", cell.user.public_key())).await;
+    let tags: &[&[&str]] = &[&["p", &Keys::generate().public_key().to_hex()]];
+    cell.publish(&events::event(&cell.user, 3, "follows", tags, cell.now()), Withheld).await;
+    run(&cell.gateway, "plugin add web-of-trust --grant lookup").await;
+    run(&cell.gateway, "plugin config web-of-trust unknown=hold").await;
+
+    let held = note("held");
+    let member = neighbor(&cell.gateway).await;
+    publish(&member.topic_url("town"), &held).await;
+    cell.expect(&held, Withheld);
+    let is_held =
+        async || run(&cell.gateway, "review list --json").await.contains(&held.id.to_hex());
+    assert!(eventually(is_held).await, "the note is not held");
+
+    cell.command("plugin disable web-of-trust").await;
+    cell.synchronize().await;
+    wait_until_visible(&cell.gateway.topic_url("town"), &held, true).await;
+
+    // The note still waits for its review, so a member's later note has to show that the stream has passed it.
+    let marker = note("after the held note");
+    publish(&member.topic_url("town"), &marker).await;
+    cell.expect(&marker, Sent);
+    cell.resume_relay().await;
+    cell.compare().await;
+
+    run(&cell.gateway, &format!("review approve {}", held.id)).await;
+    cell.expect(&held, Sent);
+    cell.check().await;
+}
+
+pub async fn rejecting_plugin(cell: &mut Cell, verb: &str) {
+    add_blocklist(cell).await;
     let rejected = note("rejected");
     let _member = cell.member_with(&rejected, Withheld).await;
     cell.check().await;
@@ -174,6 +289,13 @@ pub async fn rejecting_plugin(cell: &mut Cell, verb: &str) {
     let output = cell.command(&format!("plugin {verb} blocklist")).await;
     cell.synchronize().await;
     stays_until_released(cell, &rejected, &output, "blocklist").await;
+}
+
+/// For a change after which `upstream show` names the command that releases the event.
+async fn stays_as_shown(cell: &mut Cell, event: &Event, plugin: &str) {
+    wait_until_visible(&cell.gateway.topic_url("town"), event, true).await;
+    let output = run(&cell.gateway, "upstream show bridge").await;
+    stays_until_released(cell, event, &output, plugin).await;
 }
 
 async fn stays_until_released(cell: &mut Cell, event: &Event, output: &str, plugin: &str) {

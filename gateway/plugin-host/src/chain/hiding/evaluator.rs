@@ -52,7 +52,7 @@ impl Evaluator {
         stored: &StoredEvent,
         services: &HostServices,
     ) -> Result<Vec<Hide>, String> {
-        let StoredEvent { event, origin, .. } = stored;
+        let event = &stored.event;
         let mut context = context_of(stored);
         let public;
         if self.entry.is_public_only {
@@ -64,11 +64,9 @@ impl Evaluator {
             context.topics = &placement.topics;
         }
         let topics = context.topics;
-        let only = services.scopes.of_event(&context);
         if stored.is_exempt
             || services.owners.contains(&event.pubkey)
-            || !self.entry.applies_to.covers(Direction::In, event.kind, origin, topics)
-            || only.as_deref().is_some_and(|only| !only.contains(self.entry.main_id()))
+            || !self.covers(event.kind, &context, services)
         {
             return Ok(Vec::new());
         }
@@ -106,11 +104,35 @@ impl Evaluator {
             .collect())
     }
 
+    fn covers(&self, kind: u16, context: &Context<'_>, services: &HostServices) -> bool {
+        let only = services.scopes.of_event(context);
+        self.entry.applies_to.covers(Direction::In, kind, context.origin, context.topics)
+            && only.is_none_or(|only| only.contains(self.entry.main_id()))
+    }
+
     /// The change from what the plugin has decided about an event to what it decides now.
-    pub fn change(&self, stored: StoredEvent, new: Vec<Hide>) -> HidingChange {
-        let mut orphaned = stored.hides.clone();
-        orphaned.retain(|hide| self.state.as_ref().is_some_and(|state| state.is_orphaned(hide)));
-        HidingChange { row: stored.row, old: stored.hides, new, orphaned }
+    pub fn change(
+        &self,
+        stored: StoredEvent,
+        new: Vec<Hide>,
+        services: &HostServices,
+    ) -> HidingChange {
+        // Outside its scope, the plugin is not asked, as if it were off.
+        let scope = &self.entry.applies_to.topics;
+        let is_covered = self.covers(stored.event.kind, &context_of(&stored), services);
+        let is_in_scope = |hide: &Hide| match &hide.topic {
+            _ if scope.is_empty() => is_covered,
+            Some(topic) => is_covered && scope.contains(topic),
+            None => is_covered && new.is_empty(),
+        };
+
+        // To a plugin, a dropped moderator and a report that was removed here look like a withdrawal.
+        let is_disrupted = services.budgets.authors().has_named_removal()
+            || self.entry.hiding().is_some_and(|state| state.is_disrupted());
+
+        let mut undecided = stored.hides.clone();
+        undecided.retain(|hide| !is_in_scope(hide) || hide.by.is_some() && is_disrupted);
+        HidingChange { row: stored.row, old: stored.hides, new, undecided }
     }
 
     fn call(

@@ -52,7 +52,7 @@ impl PluginChain {
                 .manifest()
                 .is_some_and(|manifest| manifest.linked().contains(&Capability::KV));
         if learns {
-            let mut first = Pass::new(hider, id.to_owned(), Selection::default())?;
+            let mut first = Pass::new(&self.shared, hider, id.to_owned(), Selection::default())?;
             first.is_dry_run = true;
             while !first.is_done()
                 && progress(&Applied { total: first.applied.total, ..Applied::default() })
@@ -61,7 +61,7 @@ impl PluginChain {
                 first.step(&self.shared, hider, &mut evaluator)?;
             }
         }
-        let mut pass = Pass::new(hider, id.to_owned(), Selection::default())?;
+        let mut pass = Pass::new(&self.shared, hider, id.to_owned(), Selection::default())?;
         pass.is_dry_run = is_dry_run;
         while !pass.is_done() {
             pass.step(&self.shared, hider, &mut evaluator)?;
@@ -69,6 +69,7 @@ impl PluginChain {
                 return Err(ApplyError::Stopped);
             }
         }
+        pass.finish();
         Ok(pass.applied)
     }
 

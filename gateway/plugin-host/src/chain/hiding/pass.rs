@@ -19,6 +19,7 @@ use super::evaluator::{Evaluator, context_of};
 use crate::{
     chain::{hider::Hider, shared::Shared},
     recent::LogAction,
+    wasm::capabilities::HidingState,
 };
 
 /// Limits of a page, which other passes wait for.
@@ -104,13 +105,45 @@ pub struct Pass {
     /// The index of the next row.
     next: usize,
     failures: u32,
+    /// The plugin's state when the pass began, and its disruptions until then.
+    began_with: Option<(Arc<HidingState>, u64)>,
 }
 
 impl Pass {
-    pub fn new(hider: &Hider, plugin: String, selection: Selection) -> Result<Self, StoreError> {
+    pub fn new(
+        shared: &Shared,
+        hider: &Hider,
+        plugin: String,
+        selection: Selection,
+    ) -> Result<Self, StoreError> {
+        let chain = shared.generation();
+        let state =
+            chain.evaluators().find(|entry| entry.id == plugin).and_then(|entry| entry.hiding());
+        let began_with = state.map(|state| (Arc::clone(state), state.disruptions()));
+
         let rows = hider.store.select_rows(&plugin, &selection)?;
         let applied = Applied { total: rows.len() as u64, ..Applied::default() };
-        Ok(Self { plugin, selection, is_dry_run: false, applied, rows, next: 0, failures: 0 })
+        Ok(Self {
+            plugin,
+            selection,
+            is_dry_run: false,
+            applied,
+            rows,
+            next: 0,
+            failures: 0,
+            began_with,
+        })
+    }
+
+    /// Once all hidden events are evaluated, no later change is due to an earlier disruption.
+    pub fn finish(&self) {
+        let is_complete = self.is_done() && !self.is_dry_run && self.applied.failed == 0;
+        if is_complete
+            && self.selection.has_all_hidden()
+            && let Some((state, disruptions)) = &self.began_with
+        {
+            state.record_covered(*disruptions);
+        }
     }
 
     pub fn is_done(&self) -> bool {
@@ -156,7 +189,7 @@ impl Pass {
                                 &context_of(&stored),
                             );
                         }
-                        changes.push(evaluator.change(stored, new));
+                        changes.push(evaluator.change(stored, new, &shared.services));
                     }
                 }
                 Err(cause) => {

@@ -60,6 +60,7 @@ impl Runner {
             let Some(mut pass) = begin(shared, hider, request) else { continue };
             if pass.applied.total <= MAX_SHORT_EVENTS {
                 while self.step(shared, hider, &mut pass) {}
+                pass.finish();
             } else if self.long.is_none() {
                 self.long = Some(pass);
             } else {
@@ -67,10 +68,11 @@ impl Runner {
             }
         }
         let long = self.long.take().or_else(|| begin(shared, hider, self.pending_long.pop()?));
-        if let Some(mut pass) = long
-            && self.step(shared, hider, &mut pass)
-        {
+        let Some(mut pass) = long else { return };
+        if self.step(shared, hider, &mut pass) {
             self.long = Some(pass);
+        } else {
+            pass.finish();
         }
     }
 
@@ -110,7 +112,7 @@ fn begin(shared: &Shared, hider: &Hider, (plugin, selection): (String, Selection
     if shared.requests.is_stopped() {
         return None;
     }
-    let pass = throttled(shared, || Pass::new(hider, plugin.clone(), selection));
+    let pass = throttled(shared, || Pass::new(shared, hider, plugin.clone(), selection));
     pass.map_err(|error| warn(&plugin, &error.into())).ok()
 }
 

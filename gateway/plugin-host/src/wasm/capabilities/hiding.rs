@@ -54,6 +54,10 @@ pub struct HidingState {
     revision: AtomicU64,
     /// The requests of the first `init`. Later instances would only repeat them.
     initial: OnceLock<Mutex<Vec<Selection>>>,
+    /// How often its moderators or their stored events may have changed without their doing.
+    disruptions: AtomicU64,
+    /// How many of those a pass over all hidden events has covered.
+    covered_disruptions: AtomicU64,
 }
 
 impl HidingState {
@@ -62,7 +66,31 @@ impl HidingState {
     }
 
     pub fn record_init(&self, requests: &[Selection]) {
-        self.initial.get_or_init(|| Mutex::new(requests.to_vec()));
+        self.initial.get_or_init(|| {
+            // Its settings may lack a moderator now, or a report was removed while the gateway was stopped.
+            if requests.iter().any(Selection::has_all_hidden) {
+                self.record_disruption();
+            }
+            Mutex::new(requests.to_vec())
+        });
+    }
+
+    pub fn record_disruption(&self) {
+        self.disruptions.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub fn disruptions(&self) -> u64 {
+        self.disruptions.load(Ordering::SeqCst)
+    }
+
+    /// Records that all hidden events were evaluated after so many disruptions.
+    pub fn record_covered(&self, disruptions: u64) {
+        self.covered_disruptions.fetch_max(disruptions, Ordering::SeqCst);
+    }
+
+    /// While this holds, an event that a moderator no longer hides does not show that the moderator has decided so.
+    pub fn is_disrupted(&self) -> bool {
+        self.covered_disruptions.load(Ordering::SeqCst) < self.disruptions()
     }
 
     pub fn take_initial(&self) -> Vec<Selection> {

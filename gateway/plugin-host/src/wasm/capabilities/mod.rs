@@ -24,7 +24,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use nostr_gateway_pipeline::{
-    Budgets, Lookup, Namespace, Owners, PrivateTopics, StoreError, hiding::Hide, http::HttpClient,
+    Budgets, Lookup, Namespace, Owners, PrivateTopics, StoreError, http::HttpClient,
 };
 use nostr_gateway_protocol::PublicKey;
 use parking_lot::Mutex;
@@ -42,7 +42,6 @@ use crate::{
     job_queue::{AwaitedJob, JobQueue},
     kv::KvTable,
     package::manifest::Manifest,
-    used_lists::Moderators,
 };
 use wasi::Wasi;
 
@@ -134,7 +133,6 @@ pub struct Shared {
     pub hiding: Option<Arc<HidingState>>,
     /// The authors that it names as known.
     pub named: Option<Arc<Mutex<Vec<PublicKey>>>>,
-    moderators: Option<Moderators>,
     pub owners: Owners,
     budgets: Budgets,
     pub private: PrivateTopics,
@@ -175,7 +173,6 @@ impl Shared {
             lookup: has(Capability::LOOKUP).then(|| services.lookup.clone()),
             hiding: has(Capability::HIDING).then(Arc::default),
             named: has(Capability::KNOWN_AUTHORS).then(Arc::default),
-            moderators: manifest.moderators(),
             jobs: has(Capability::JOBS).then(|| JobQueue::new(name)),
             downloads: has(Capability::DOWNLOADS)
                 .then(|| Arc::new(ArcSwap::from_pointee(downloads::saved(manifest, &services)))),
@@ -190,15 +187,6 @@ impl Shared {
             is_public_only,
             granted,
         })
-    }
-
-    /// Whether a moderator has made this decision who is no longer one of its topic.
-    pub fn is_orphaned(&self, hide: &Hide) -> bool {
-        let (Some(moderators), Some(topic), Some(key)) = (&self.moderators, &hide.topic, &hide.by)
-        else {
-            return false;
-        };
-        moderators.get(topic.as_str()).is_none_or(|keys| !keys.contains(key))
     }
 
     /// Creates the state for an instance whose changes must not reach the running plugin.

@@ -53,12 +53,22 @@ impl Merge<'_> {
             store.doubt_earlier_events().await?;
         }
 
+        if !is_known {
+            store.doubt_outbox().await?;
+        }
+
         let in_backup = store.sending_streams().await?;
         for stream in &mut streams {
             let own = in_backup.iter().find(|other| other.name == stream.name);
             stream.restore(own, backup_head, |point| moved.get(&point).copied().unwrap_or(point));
         }
         Ok(store.save_streams(streams).await?)
+    }
+
+    /// Leaves a record of the events that streams had yet to send or had left out, and that the restore has not kept.
+    pub(super) async fn record_newer_events(&self, backup_head: Seq) -> anyhow::Result<()> {
+        let newer = self.read("newer events", |aside| Ok(aside.newer_events(backup_head)));
+        Ok(self.core.store.record_newer_events(newer.unwrap_or_default()).await?)
     }
 
     /// Plugins have decided about these events before.

@@ -18,7 +18,7 @@ pub async fn restart(gateway: &mut Gateway) {
     gateway.apply(&[]).await;
     let old = gateway.setup.clone();
     old.relays.stop().await;
-    let egress = Arc::new(EgressPolicy::new(Arc::new(NoPlugins)));
+    let egress = Arc::new(EgressPolicy::new(Arc::new(NoPlugins), |_, _| ()));
     gateway.setup = Arc::new(StreamSetup {
         relays: Relays::new(old.store.clone(), egress.clone()),
         ingest: old.ingest.clone(),

@@ -22,7 +22,8 @@ pub fn table_of(streams: &[StreamReport]) -> String {
         let refused = status.refused.values().sum();
         let mut row = vec![stream.name.clone(), plain(status.direction)];
         row.push(format!("{connected} of {}", relays.len()));
-        row.extend([status.received, status.new, refused, status.sent, status.waiting].map(plain));
+        row.extend([status.received, status.new, refused, status.sent].map(plain));
+        row.push(waiting(stream));
         // Relays from other people's lists are often away.
         let is_bridge = status.follow.is_none();
         row.push(match relays.iter().find_map(problem).filter(|_| is_bridge) {

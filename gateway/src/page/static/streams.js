@@ -135,9 +135,14 @@ export function streamsCard({ overview, refresh }) {
 			all.map((stream) => [
 				[stream.name, muted(DIRECTIONS[stream.direction] ?? stream.direction)],
 				stateOf(stream, problems),
-				...[stream.new, sum(Object.values(stream.refused)), stream.sent, stream.waiting].map((count) =>
+				...[stream.new, sum(Object.values(stream.refused)), stream.sent].map((count) =>
 					h("span", { class: "unbroken" }, number(count)),
 				),
+				// A stream that does not run has not read the log, so it may select only some of these entries.
+				[
+					h("span", { class: "unbroken" }, number(stream.waiting)),
+					stream.state !== "running" && stream.waiting > 0 && muted("at most"),
+				],
 				isOperator && controls(stream),
 			]),
 			"No relay is bridged. A stream copies a relay's events into your topics, or yours to a relay.",

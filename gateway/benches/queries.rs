@@ -143,6 +143,7 @@ fn fill(store: &Store, events: u64) {
             is_expired: false,
             is_approved: false,
             hides: Vec::new(),
+            passed: Vec::new(),
             deferred: None,
             account: None,
             vanish: false,

@@ -46,6 +46,8 @@ impl Hidden {
 pub struct Effects {
     /// Committed together with the event.
     pub hides: Vec<Hide>,
+    /// The ids of the plugins that have let it pass, or that are only for other topics.
+    pub passed: Vec<String>,
     /// Called after the commit, and dropped if the event is not stored. Must not block.
     pub on_stored: Option<Box<dyn FnOnce() + Send>>,
     /// For a held event. Its jobs start when `on_stored` is called or dropped.
@@ -55,6 +57,7 @@ pub struct Effects {
 impl Effects {
     pub fn extend(&mut self, more: Self) {
         self.hides.extend(more.hides);
+        self.passed.extend(more.passed);
         self.waiting.jobs.extend(more.waiting.jobs);
         self.waiting.needs_review |= more.waiting.needs_review;
         self.on_stored = match (self.on_stored.take(), more.on_stored) {
@@ -130,6 +133,10 @@ pub trait HidingStore: Send + Sync + 'static {
 
     /// Keeps back from relays what a plugin has hidden or rejected that is not stored, in case it is fetched again.
     fn keep_back_remembered(&self, plugin: &str) -> Result<(), StoreError>;
+
+    /// Saves the keys for which a plugin hides. A commit that removes an event of one of them then keeps back what the
+    /// plugin has rejected, also in a stopped gateway.
+    fn save_moderators(&self, plugin: &str, keys: &[PublicKey]) -> Result<(), StoreError>;
 
     /// Shows all events of these authors.
     fn show_authors(&self, authors: Vec<PublicKey>) -> Result<(), StoreError>;

@@ -60,6 +60,8 @@ pub struct Write {
     pub is_approved: bool,
     pub deferred: Option<DeferredSharing>,
     pub hides: Vec<Hide>,
+    /// The ids of the plugins that have let it pass, or that are only for other topics.
+    pub passed: Vec<String>,
     /// The account that pays for the event if it is new; `None` if no budget applies.
     pub account: Option<Account>,
     /// A request to vanish (NIP-62) that applies to this relay.
@@ -89,6 +91,7 @@ impl Write {
             is_approved: false,
             deferred: None,
             hides: Vec::new(),
+            passed: Vec::new(),
             account: None,
             vanish: false,
             in_flight: 1,

@@ -36,7 +36,6 @@ use super::{
     refusals::Cause,
     reply::Reply,
     retry::Discard,
-    sending::Rejected,
 };
 use crate::metrics::Metrics;
 use checked::{Checked, Obstacle};
@@ -71,11 +70,6 @@ impl Shared {
             return;
         }
 
-        if let (crate::Origin::Upstream { .. }, DiscardReason::Rejected, Some(plugin)) =
-            (&way.origin, reason, &plugin)
-        {
-            self.writer.record_rejected(event.id, Rejected::FromRelay, plugin.clone());
-        }
         if let Some(discard) = discard_of(way, reason, plugin) {
             self.writer.record_discarded(event, discard);
         }

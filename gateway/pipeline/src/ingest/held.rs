@@ -130,7 +130,8 @@ impl Ingest {
             if let (Origin::Upstream { .. }, Some(plugin), false) =
                 (&origin, &grounds.plugin, is_temporary)
             {
-                self.writer.record_rejected(held.event.id, Rejected::FromRelay, plugin.clone());
+                let way = Rejected::FromRelay(held.placement.topics.clone());
+                self.writer.record_rejected(held.event.id, way, plugin.clone());
             }
             self.refusals.record(Subject::of(&held.event, &origin), grounds);
         }

@@ -9,9 +9,10 @@ use nostr_gateway_protocol::TopicName;
 pub type PluginScopes = BTreeMap<String, String>;
 
 /// On which way a plugin has rejected an event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rejected {
-    FromRelay,
+    /// It was meant for these topics.
+    FromRelay(Vec<TopicName>),
     ToRelay,
 }
 
@@ -20,13 +21,15 @@ pub enum Rejected {
 pub struct KeptBack {
     /// `None` for everywhere.
     pub topic: Option<TopicName>,
+    /// The relays that get it all the same, because it was owed to them.
+    pub except_urls: Vec<String>,
     pub cause: KeptBackCause,
 }
 
 /// What has brought the event back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeptBackCause {
-    /// This plugin is off or has another scope, or it has lost a moderator or a moderator's report.
+    /// This plugin is off or was not asked, or it has lost a moderator or a moderator's report.
     Plugin(String),
     /// Another copy was accepted while it waited for review. An approval ends this, too.
     Review,
@@ -51,7 +54,9 @@ impl KeptBackCause {
         match self {
             Self::Plugin(id) => format!("hidden or rejected by the plugin {id}"),
             Self::Review => "held for review".to_owned(),
-            Self::Restore => "banned, hidden, rejected or deleted before a restore".to_owned(),
+            Self::Restore => {
+                "banned, hidden, rejected or deleted before a restore, or may have been".to_owned()
+            }
             Self::Import => "hidden or kept back before an export".to_owned(),
         }
     }

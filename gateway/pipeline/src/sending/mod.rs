@@ -14,7 +14,7 @@ mod tests;
 
 pub use kept_back::{KeptBack, KeptBackCause, PluginScopes, Rejected};
 pub use low_watermark::LowWatermark;
-pub use selection::{Chosen, Exclusion, PublishSelection};
+pub use selection::{Chosen, Exclusion, IN_DOUBT, PublishSelection};
 pub use store::{
     Answers, DropCause, DropState, DropSummary, DroppedEvent, LiveProgress, Progress, SendStore,
     SharedProgress,

@@ -4,14 +4,15 @@ use std::fmt;
 
 use nostr_gateway_protocol::{TopicName, context::PROFILE_KINDS, kinds, stream_filter};
 
-use super::{KeptBackCause, Moment, Period, PublishCursor, SendSettings, SharedProgress};
+use super::{KeptBack, KeptBackCause, Moment, Period, PublishCursor, SendSettings, SharedProgress};
 use crate::{
     EphemeralEvent, LogEntry, Origin, Previous, PrivateTopics, Seq, StreamRelay, WayOut,
     origin::{is_fetched, is_from_relay},
 };
 
 const NARROWED: &str = "the stream was changed while it waited, and no longer selects it";
-const IN_DOUBT: &str = "a restore or a repair has lost whether it was banned or hidden";
+/// The reason of a dropped event that may have been banned or hidden.
+pub const IN_DOUBT: &str = "a restore or a repair has lost whether it was banned or hidden";
 
 /// Which events a stream sends to one of its relays.
 #[derive(Clone)]
@@ -262,9 +263,12 @@ impl PublishSelection {
         if reach.hidden.applies(!topics.is_empty()) {
             return Err(Exclusion::Hidden);
         }
-        let applies =
-            |place: Option<&TopicName>| topics.is_empty() || place.is_none() || place == topic;
-        match reach.kept_back.iter().find(|kept| applies(kept.topic.as_ref())) {
+        let applies = |kept: &&KeptBack| {
+            let place = kept.topic.as_ref();
+            (topics.is_empty() || place.is_none() || place == topic)
+                && kept.except_urls.iter().all(|url| **url != *self.relay.url)
+        };
+        match reach.kept_back.iter().find(applies) {
             Some(kept) => Err(Exclusion::KeptBack(kept.cause.clone())),
             None => Ok(topic.cloned()),
         }

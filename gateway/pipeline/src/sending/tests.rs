@@ -289,10 +289,11 @@ fn an_event_is_kept_back_only_where_it_was_hidden() {
         (&[], Some("town"), kept()),
     ] {
         let mut entry = entry(CLIENT, 1, 20, 2_000);
-        entry
-            .reach
-            .kept_back
-            .push(super::KeptBack { topic: place.map(topic), cause: KeptBackCause::Restore });
+        entry.reach.kept_back.push(super::KeptBack {
+            topic: place.map(topic),
+            except_urls: Vec::new(),
+            cause: KeptBackCause::Restore,
+        });
         assert_eq!(
             result(&stream([Some(of_topics(topics))]), &entry),
             expected,

@@ -139,7 +139,8 @@ fn disclosure(deciding: &PendingDecision) -> Disclosure {
 }
 
 /// Queues the event for the next commit. The store's thread sends the answer.
-fn store(deciding: PendingDecision, Effects { hides, on_stored, .. }: Effects, shared: &Shared) {
+fn store(deciding: PendingDecision, effects: Effects, shared: &Shared) {
+    let Effects { hides, passed, on_stored, .. } = effects;
     let disclosure = disclosure(&deciding);
     let is_expired = deciding.is_expired_version();
     let PendingDecision { event, account, vanish, forward, reply, permits, .. } = deciding;
@@ -173,6 +174,7 @@ fn store(deciding: PendingDecision, Effects { hides, on_stored, .. }: Effects, s
         is_approved,
         deferred,
         hides,
+        passed,
         account,
         vanish,
         in_flight,

@@ -6,14 +6,15 @@ use super::{
     PendingDecision, Shared, acceptance::accept, discard_of, store_answers::write_failure,
 };
 use crate::{
-    Audience, Context, Decision, Direction, DiscardReason, LocalReason, Outcome, PendingReview,
-    PolicyWorker, Presence, Target, Withheld,
+    Audience, Context, Decision, Direction, DiscardReason, LocalReason, Origin, Outcome,
+    PendingReview, PolicyWorker, Presence, Target, Withheld,
     answer::Answer,
     hiding::Effects,
     placement::{PluginChoice, WayIn},
     refusals::{Cause, Grounds},
     retry::Discard,
     review::{FROM_REMOVED_MEMBER, Waiting},
+    sending::Rejected,
 };
 
 /// Applies the policy's decision.
@@ -112,6 +113,12 @@ fn reject(
         _ => DiscardReason::Rejected,
     };
     let plugin = refused.grounds.as_ref().and_then(|grounds| grounds.plugin.clone());
+    if let (Origin::Upstream { .. }, DiscardReason::Rejected, Some(plugin), false) =
+        (&deciding.way.origin, reason, &plugin, deciding.is_ephemeral())
+    {
+        let way = Rejected::FromRelay(deciding.placed.wanted.topics.clone());
+        shared.writer.record_rejected(deciding.event.id, way, plugin.clone());
+    }
     shared.discard(&deciding.event, &deciding.way, reason, plugin);
     refused
 }

@@ -5,7 +5,7 @@
 //! once that plugin is off, and the events of owners.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -36,6 +36,8 @@ pub struct Hider {
     cleaned: Mutex<Cleaned>,
     reloads: Mutex<Vec<Reload>>,
     admitted: Mutex<Admitted>,
+    /// By the id of a plugin, the moderators that the store has.
+    saved_moderators: Mutex<BTreeMap<String, Vec<PublicKey>>>,
     pub thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -98,6 +100,7 @@ impl Hider {
             cleaned: Mutex::default(),
             reloads: Mutex::default(),
             admitted: Mutex::default(),
+            saved_moderators: Mutex::default(),
             thread: Mutex::default(),
         }
     }
@@ -170,7 +173,11 @@ impl Hider {
         let mut named = BTreeSet::new();
         for entry in &enforced {
             if let Some(keys) = entry.plugin().and_then(|plugin| plugin.shared.named.as_ref()) {
-                named.extend(keys.lock().iter().copied());
+                let keys = keys.lock().clone();
+                named.extend(&keys);
+                if entry.has_moderators() {
+                    self.save_moderators(&entry.id, keys);
+                }
             }
             let Some(state) = entry.hiding() else { continue };
             self.queue_initial(entry, state.take_initial(), requests);
@@ -187,6 +194,18 @@ impl Hider {
         self.clean_if_changed(requests, plugins, services.owners.all());
     }
 
+    fn save_moderators(&self, plugin: &str, keys: Vec<PublicKey>) {
+        let mut saved = self.saved_moderators.lock();
+        if saved.get(plugin) == Some(&keys) {
+            return;
+        }
+
+        match self.store.save_moderators(plugin, &keys) {
+            Ok(()) => drop(saved.insert(plugin.to_owned(), keys)),
+            Err(error) => tracing::debug!(%plugin, %error, "cannot save its moderators; retrying"),
+        }
+    }
+
     /// A removed event of a named key may be the report or list for which something is hidden.
     fn evaluate_after_removal(
         &self,
@@ -200,6 +219,7 @@ impl Hider {
         services.budgets.authors().take_named_removal();
 
         for (entry, state) in states() {
+            // The removal's commit has done this, too. But the plugin has gone on rejecting since.
             if entry.has_moderators()
                 && let Err(error) = self.store.keep_back_remembered(&entry.id)
             {

@@ -34,6 +34,8 @@ pub struct ChainProgress {
     pub hiding: Arriving,
     /// Whether the plugins are called that get only public events, or the others.
     pub is_public_only: bool,
+    /// See [`Effects::passed`].
+    pub passed: Vec<String>,
     needs_review: bool,
     jobs: Vec<AwaitedJob>,
 }
@@ -49,6 +51,7 @@ impl ChainProgress {
             is_owner,
             hiding: Arriving::default(),
             is_public_only: false,
+            passed: Vec::new(),
             needs_review: false,
             jobs: Vec::new(),
         }
@@ -76,6 +79,7 @@ impl ChainProgress {
     /// The decision after the last plugin.
     pub fn finish(self) -> (Decision, Effects) {
         let mut effects = self.hiding.finish();
+        effects.passed = self.passed;
         effects.waiting.needs_review = self.needs_review;
         if !self.jobs.is_empty() {
             effects.waiting.jobs.extend(
@@ -101,6 +105,10 @@ impl ChainProgress {
         verdict: Option<Verdict>,
         context: &Context<'_>,
     ) -> Option<Decision> {
+        if verdict.is_some() && !entry.is_dry_run() {
+            self.passed.push(entry.id.clone());
+        }
+
         match verdict {
             Some(Verdict::Accept) => None,
             Some(Verdict::Route(mut topics)) => {

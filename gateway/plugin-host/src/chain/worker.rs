@@ -120,6 +120,10 @@ impl ChainWorker {
                 || !slot.is_among(only.as_deref())
                 || !slot.covers(event, context, topics)
             {
+                let own = &slot.entry.applies_to.topics;
+                if !own.is_empty() && !topics.iter().any(|topic| own.contains(topic)) {
+                    progress.passed.push(slot.entry.id.clone());
+                }
                 continue;
             }
             let verdict = if slot.entry.program().is_some() {

@@ -57,8 +57,15 @@ impl RelaySync {
             let causes = gateway.store.kept_back_counts().await?;
             left_out.release_commands = causes.iter().map(|(cause, _)| cause.command()).collect();
         }
-        let streams = gateway.saved_streams().store.sending_streams().await?;
-        if left_out.kept_back > 0 && streams.iter().any(|stream| stream.doubt_until.is_some()) {
+
+        // Once the problem is dismissed, its events are among those above.
+        let saved = gateway.saved_streams().store;
+        let streams = saved.sending_streams().await?;
+        let is_listed = !saved.drop_summaries().await?.is_empty();
+        if left_out.kept_back > 0
+            && streams.iter().any(|stream| stream.doubt_until.is_some())
+            && (is_listed || left_out.release_commands.is_empty())
+        {
             left_out.release_commands.push("nostr-gateway problem retry stream_unsent".to_owned());
         }
         Ok(())

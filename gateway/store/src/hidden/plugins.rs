@@ -121,6 +121,15 @@ impl HidingStore for Store {
         self.writes.send_and_wait(|answer| WriteCommand::Run(keep_back, answer)).map(drop)
     }
 
+    fn save_moderators(&self, plugin: &str, keys: &[PublicKey]) -> Result<(), StoreError> {
+        let plugin = plugin.to_owned();
+        let keys = keys.to_vec();
+        let save = Box::new(move |connection: &Connection, _: &ChangeTracker| {
+            remembered::save_moderators(connection, &plugin, &keys).map(|()| 0)
+        });
+        self.writes.send_and_wait(|answer| WriteCommand::Run(save, answer)).map(drop)
+    }
+
     fn show_authors(&self, authors: Vec<PublicKey>) -> Result<(), StoreError> {
         let shown = self.write_hidden(move |connection, changed| {
             let condition = "event IN (SELECT row FROM authors \

@@ -10,15 +10,15 @@ use nostr_gateway_protocol::{
     Event, EventId,
     kinds::{DELETION, VANISH},
 };
-use rusqlite::Connection;
+use rusqlite::{Connection, Row};
 
 use super::Aside;
 use crate::{
     Store, audience, discarded, event_rows,
     sending::{
+        kept_back::LEFT_OUT,
         owed::{OwedEvents, OwedTo},
-        remembered::{self, LEFT_OUT},
-        removed_unsent, streams,
+        remembered, removed_unsent, streams,
     },
 };
 
@@ -35,14 +35,31 @@ pub struct UnsentEvent {
 pub struct NewerEvents {
     /// They are still owed to the relay with this URL.
     owed: Vec<(EventId, Arc<str>)>,
-    /// They were left out for their time, but an import would count as their writing.
-    left_out: Vec<EventId>,
+    /// A stream has left them out for their time, but an import would count as their writing. With their `place`.
+    left_out: Vec<(EventId, String)>,
 }
 
 /// The decisions against events and authors, as the columns `item`, `place` and `plugin` of `kept_back`.
-pub struct Withholdings(BTreeSet<(Vec<u8>, String, String)>);
+type Decisions = BTreeSet<(Vec<u8>, String, String)>;
 
-fn withholdings(connection: &Connection) -> rusqlite::Result<Withholdings> {
+/// What the previous data kept from relays.
+pub struct Withholdings {
+    decisions: Decisions,
+    /// From earlier restores, whose previous data can still be imported.
+    left_out: Vec<(EventId, String)>,
+}
+
+fn left_out(connection: &Connection) -> rusqlite::Result<Vec<(EventId, String)>> {
+    if !connection.table_exists(None, "kept_back")? {
+        return Ok(Vec::new());
+    }
+
+    let sql = "SELECT item, place FROM kept_back WHERE cause ISNULL AND instr(place, ?1) = 1";
+    let read = |row: &Row<'_>| Ok((EventId(row.get(0)?), row.get(1)?));
+    connection.prepare(sql)?.query_map([LEFT_OUT], read)?.collect()
+}
+
+fn decisions(connection: &Connection) -> rusqlite::Result<Decisions> {
     let [deleted, rejected, held] =
         [DiscardReason::Removed, DiscardReason::Rejected, DiscardReason::Held]
             .map(discarded::number);
@@ -55,20 +72,17 @@ fn withholdings(connection: &Connection) -> rusqlite::Result<Withholdings> {
     );
     if connection.table_exists(None, "kept_back")? {
         sql += &format!(
-            " UNION ALL SELECT item, place, plugin FROM kept_back WHERE cause NOT NULL OR place <> '{LEFT_OUT}' \
+            " UNION ALL SELECT item, iif(cause ISNULL, '', place), plugin FROM kept_back \
+             WHERE cause NOT NULL OR place NOT GLOB '{LEFT_OUT}*' \
              UNION ALL SELECT id, '', '' FROM upstream_dropped WHERE cause = 'withheld'"
         );
     }
-    connection
-        .prepare(&sql)?
-        .query_map([], |row| row.try_into())?
-        .collect::<Result<_, _>>()
-        .map(Withholdings)
+    connection.prepare(&sql)?.query_map([], |row| row.try_into())?.collect()
 }
 
 impl Aside {
     pub fn withholdings(&self) -> Result<Withholdings, StoreError> {
-        Ok(withholdings(&self.0)?)
+        Ok(Withholdings { decisions: decisions(&self.0)?, left_out: left_out(&self.0)? })
     }
 
     /// Empty for an earlier format.
@@ -132,15 +146,16 @@ impl Aside {
         let mut select = self.0.prepare("SELECT row, id FROM events WHERE row > ?1")?;
         for found in select.query_map([backup_head.cast_signed()], |row| row.try_into())? {
             let (row, id): (i64, [u8; 32]) = found?;
-            let urls =
-                Vec::from_iter(owed.of_row(&self.0, row)?.into_iter().filter_map(|to| match to {
-                    OwedTo::Stream(url) => Some(url),
-                    OwedTo::Topic(_) | OwedTo::Delivery => None,
-                }));
-            if urls.is_empty() && owed.is_from_other_time(&self.0, row)? {
-                newer.left_out.push(EventId(id));
+            let mut place = LEFT_OUT.to_owned();
+            for to in owed.of_row(&self.0, row)? {
+                if let OwedTo::Stream(url) = to {
+                    place += &format!(" {url}");
+                    newer.owed.push((EventId(id), url));
+                }
             }
-            newer.owed.extend(urls.into_iter().map(|url| (EventId(id), url)));
+            if owed.is_from_other_time(&self.0, row)? {
+                newer.left_out.push((EventId(id), place));
+            }
         }
         Ok(())
     }
@@ -174,11 +189,7 @@ impl Store {
     /// For those of these events that the restored data lacks: reports the owed ones, and remembers the others.
     pub async fn record_newer_events(&self, newer: NewerEvents) -> Result<(), StoreError> {
         let saved = self.change(move |connection| {
-            for id in &newer.left_out {
-                if event_rows::row_of(connection, id)?.is_none() {
-                    remembered::add_left_out(connection, *id)?;
-                }
-            }
+            remembered::add_left_out(connection, &newer.left_out)?;
             removed_unsent::add_after_restore(connection, &newer.owed)
         });
         saved.await.map(drop)
@@ -199,8 +210,9 @@ impl Store {
         let saved = self.change(move |connection| {
             let sql = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) VALUES (?1, ?2, ?3, 'restore')";
             let mut insert = connection.prepare(sql)?;
-            let restored = withholdings(connection)?;
-            previous.0.difference(&restored.0).map(|columns| insert.execute(columns.clone())).sum()
+            let restored = decisions(connection)?;
+            remembered::add_left_out(connection, &previous.left_out)?;
+            previous.decisions.difference(&restored).map(|columns| insert.execute(columns.clone())).sum()
         });
         saved.await.map(drop)
     }

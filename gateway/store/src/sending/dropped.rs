@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
     StreamRelay,
-    sending::{DropCause, DropState, DropSummary, DroppedEvent},
+    sending::{DropCause, DropState, DropSummary, DroppedEvent, IN_DOUBT},
 };
 use nostr_gateway_protocol::EventId;
 use rusqlite::{Connection, OptionalExtension, Row};
+
+use super::kept_back::LEFT_OUT;
 
 /// Limit on the length of a saved reason, in characters.
 const MAX_REASON: usize = 200;
@@ -146,6 +148,15 @@ pub(super) fn resolve(
     cause: DropCause,
     state: DropState,
 ) -> rusqlite::Result<usize> {
+    // To give up an event that may have been banned is no word that `sync` may send it.
+    if (cause, state) == (DropCause::Failed, DropState::Dismissed) {
+        let sql = "REPLACE INTO kept_back (item, place, plugin, cause) \
+                   SELECT id, ?2 || coalesce((SELECT group_concat(' ' || url, '') FROM upstream_dropped \
+                       WHERE id = own.id AND stream <> ?1 AND state <> 'dismissed'), ''), '', 'restore' \
+                   FROM upstream_dropped AS own WHERE stream = ?1 AND state = 'open' AND reason = ?3";
+        connection.execute(sql, (stream, LEFT_OUT, IN_DOUBT))?;
+    }
+
     let sql = "UPDATE upstream_dropped SET state = ?3 WHERE stream = ?1 AND cause = ?2 AND state = 'open'";
     connection.execute(sql, (stream, cause_name(cause), state_name(state)))
 }

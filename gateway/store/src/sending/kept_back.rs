@@ -22,6 +22,10 @@ use crate::{Store, event_rows, memory::topic_versions::ChangeTracker};
 /// Rows that are released per commit.
 const RELEASE_CHUNK: u32 = 2_000;
 
+/// The place of an event that a stream has left out. The URLs of the relays to which it was owed follow, each after a
+/// space. No topic's name begins with a space.
+pub(crate) const LEFT_OUT: &str = " left out";
+
 /// An SQL condition: the row has the cause `?1`, and for a plugin, its id `?2`.
 const HAS_CAUSE: &str = "cause = ?1 AND coalesce(plugin = ?2, true)";
 
@@ -74,8 +78,13 @@ pub(crate) fn of_event(connection: &Connection, event: &Event) -> rusqlite::Resu
     for item in items(event) {
         let mut rows = select.query([item])?;
         while let Some(row) = rows.next()? {
-            let topic = TopicName::new(row.get_ref("place")?.as_str()?).ok();
-            all.push(KeptBack { topic, cause: read_cause(row)? });
+            let place = row.get_ref("place")?.as_str()?;
+            let urls = place.strip_prefix(LEFT_OUT).unwrap_or_default();
+            all.push(KeptBack {
+                topic: TopicName::new(place).ok(),
+                except_urls: urls.split_whitespace().map(str::to_owned).collect(),
+                cause: read_cause(row)?,
+            });
         }
     }
     Ok(all)
@@ -127,9 +136,9 @@ pub(crate) fn replace_hiding(
     connection.execute(&format!("DELETE FROM hidden WHERE {CHUNK}"), (plugin, max))
 }
 
-/// Keeps a new event back if a peer or a relay has delivered it again while it waits for review.
+/// Keeps a new event back if a peer, a relay or an import has delivered it again while it waits for review.
 pub(crate) fn add_if_held(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
-    if !write.is_approved && !matches!(write.origin, Origin::Client { .. } | Origin::Import) {
+    if !write.is_approved && !matches!(write.origin, Origin::Client { .. }) {
         let sql = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) \
                    SELECT id, '', '', 'review' FROM review_queue WHERE id = ?1 AND reason <> ?2";
         connection.prepare_cached(sql)?.execute((write.event.id.0, FROM_REMOVED_MEMBER))?;

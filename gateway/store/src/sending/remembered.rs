@@ -1,27 +1,42 @@
 //! Remembers what plugins have rejected, and keeps that back once they are no longer asked about it. Likewise for what
 //! streams had left out before a restore, once it is imported.
 //!
-//! `gone` has the events of peers. For the others, `kept_back` has a row without a cause, which keeps nothing back yet.
+//! Such an event has a row in `kept_back` without a cause, which keeps nothing back yet. An event of a peer gets that row
+//! only when its row in `gone` may end.
+
+use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
     DiscardReason, Origin, Write,
     sending::{PluginScopes, Rejected},
 };
-use nostr_gateway_protocol::EventId;
+use nostr_gateway_protocol::{EventId, PublicKey, TopicName};
 use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
-use super::streams;
-use crate::discarded;
+use super::{kept_back::LEFT_OUT, streams};
+use crate::{discarded, event_rows};
 
 /// Limit on the rows of events that are not stored. Anyone can cause them.
 const MAX_UNSTORED: u32 = 10_000;
+/// The same after a change of the rules, which adds the events of peers.
+const MAX_WITH_PEERS: u32 = 100_000;
 /// The place of a stored event that was rejected on its way out. No topic's name begins with a space.
 const TO_RELAYS: &str = " relays";
-/// The place of an event that a stream had left out for its time, until a restore removed it.
-pub(crate) const LEFT_OUT: &str = " left out";
 
 const INSERT: &str = "INSERT OR IGNORE INTO kept_back (item, place, plugin) VALUES (?1, ?2, ?3)";
+
+/// Remembers the events of peers that a plugin has rejected or held, unless it is in the JSON list `?1`.
+const ADD_OF_PEERS: &str = "INSERT OR IGNORE INTO kept_back (item, place, plugin) \
+    SELECT id, coalesce(name, ''), plugin FROM gone LEFT JOIN topics USING (topic) \
+    WHERE cause & 15 IN (?2, ?3) AND plugin NOT NULL AND plugin NOT IN (SELECT value FROM json_each(?1)) \
+    AND id NOT IN (SELECT id FROM review_queue)";
+
+/// Gives remembered rows their cause. An event that is not stored may return in any topic. A stored one was let into
+/// those that it has.
+const KEEP_BACK: &str = "UPDATE OR REPLACE kept_back SET cause = 'plugin', place = iif( \
+        EXISTS (SELECT 1 FROM events WHERE substr(id, 1, 8) = substr(item, 1, 8) AND id = item), place, '') \
+    WHERE cause ISNULL";
 
 pub(crate) fn add_rejected(
     connection: &Connection,
@@ -30,7 +45,12 @@ pub(crate) fn add_rejected(
     plugin: &str,
 ) -> rusqlite::Result<()> {
     match way {
-        Rejected::FromRelay => add_unstored(connection, id, "", plugin),
+        Rejected::FromRelay(topics) if topics.is_empty() => {
+            add_unstored(connection, id, "", plugin)
+        }
+        Rejected::FromRelay(topics) => {
+            topics.iter().try_for_each(|topic| add_unstored(connection, id, topic.as_str(), plugin))
+        }
         Rejected::ToRelay => {
             connection.prepare_cached(INSERT)?.execute((id.0, TO_RELAYS, plugin)).map(drop)
         }
@@ -47,23 +67,70 @@ fn add_unstored(
         connection.prepare_cached(INSERT)?.execute((id.0, place, plugin))?;
 
         let sql = "DELETE FROM kept_back WHERE number = (SELECT max(number) FROM kept_back) - ?1 \
-                   AND cause ISNULL AND place NOT IN (?2, ?3)";
-        connection.prepare_cached(sql)?.execute((MAX_UNSTORED, TO_RELAYS, LEFT_OUT))?;
+                   AND cause ISNULL AND place NOT GLOB ' *'";
+        connection.prepare_cached(sql)?.execute([MAX_UNSTORED])?;
     }
     Ok(())
 }
 
-pub(crate) fn add_left_out(connection: &Connection, id: EventId) -> rusqlite::Result<()> {
-    connection.prepare_cached(INSERT)?.execute((id.0, LEFT_OUT, "")).map(drop)
+/// Remembers those of these events that are not stored. Their places begin with [`LEFT_OUT`].
+pub(crate) fn add_left_out(
+    connection: &Connection,
+    events: &[(EventId, String)],
+) -> rusqlite::Result<()> {
+    for (id, place) in events {
+        if event_rows::row_of(connection, id)?.is_none() {
+            connection.prepare_cached(INSERT)?.execute((id.0, place, ""))?;
+        }
+    }
+    Ok(())
+}
+
+/// Settles the earlier rejections of an event that arrives again. They end if the plugin lets it pass, the operator
+/// approves it, or a client publishes it. Otherwise the plugin was not asked, and the event is kept back.
+pub(crate) fn before_write(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
+    if !streams::any(connection)? {
+        return Ok(());
+    }
+
+    let id = write.event.id.0;
+    let is_decided = write.is_approved || matches!(write.origin, Origin::Client { .. });
+    if !is_decided {
+        let sql = format!("{ADD_OF_PEERS} AND substr(id, 1, 8) = substr(?4, 1, 8) AND id = ?4");
+        let [rejected, held] = reasons_of_plugins();
+        let passed = serde_json::json!(write.passed).to_string();
+        connection.prepare_cached(&sql)?.execute((passed, rejected, held, id))?;
+    }
+
+    let mut select = connection.prepare_cached(
+        "SELECT number, place, plugin FROM kept_back WHERE item = ?1 AND cause ISNULL AND place NOT GLOB ' *'",
+    )?;
+    let rejections: Vec<(i64, String, String)> =
+        select.query_map([id], |row| row.try_into())?.collect::<Result<_, _>>()?;
+
+    for (number, place, plugin) in rejections {
+        // To let it into one topic says nothing about another.
+        let mut topics = write.placement.topics.iter().map(TopicName::as_str);
+        if !is_decided && !write.passed.contains(&plugin) {
+            connection.execute(&format!("{KEEP_BACK} AND number = ?1"), [number])?;
+        } else if place.is_empty() || topics.any(|topic| topic == place) {
+            connection.execute("DELETE FROM kept_back WHERE number = ?1", [number])?;
+        }
+    }
+    Ok(())
+}
+
+fn reasons_of_plugins() -> [i64; 2] {
+    [DiscardReason::Rejected, DiscardReason::Held].map(discarded::number)
 }
 
 /// Keeps a new event back if it was left out and an import brings it, which would count as its writing. A fetched copy
 /// goes by its date again.
 pub(crate) fn end_left_out(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
     let sql = if write.origin == Origin::Import {
-        "UPDATE kept_back SET cause = 'import' WHERE item = ?1 AND place = ?2"
+        "UPDATE kept_back SET cause = 'import' WHERE item = ?1 AND instr(place, ?2) = 1 AND cause ISNULL"
     } else {
-        "DELETE FROM kept_back WHERE item = ?1 AND place = ?2 AND cause ISNULL"
+        "DELETE FROM kept_back WHERE item = ?1 AND instr(place, ?2) = 1 AND cause ISNULL"
     };
     connection.prepare_cached(sql)?.execute((write.event.id.0, LEFT_OUT)).map(drop)
 }
@@ -96,7 +163,7 @@ pub(crate) fn before_removal(
     decisions.iter().try_for_each(|(place, plugin)| add_unstored(connection, id, place, plugin))
 }
 
-/// Keeps back what the selected plugins have rejected, except for the events of peers.
+/// Keeps back the remembered events of the selected plugins.
 pub(crate) fn keep_back(
     connection: &Connection,
     is_selected: impl Fn(&str) -> bool,
@@ -105,13 +172,47 @@ pub(crate) fn keep_back(
         .prepare("SELECT DISTINCT plugin FROM kept_back WHERE cause ISNULL AND plugin <> ''")?;
     let plugins: Vec<String> = select.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
 
-    // An incoming event that is stored by now was accepted while the plugin was asked.
-    let mut update = connection.prepare(
-        "UPDATE kept_back SET cause = 'plugin' WHERE cause ISNULL AND plugin = ?1 AND (place = ?2 \
-         OR NOT EXISTS (SELECT 1 FROM events WHERE substr(id, 1, 8) = substr(item, 1, 8) AND id = item))",
-    )?;
+    let mut update = connection.prepare(&format!("{KEEP_BACK} AND plugin = ?1"))?;
     let selected = plugins.iter().filter(|plugin| is_selected(plugin));
-    selected.map(|plugin| update.execute((plugin, TO_RELAYS))).sum()
+    selected.map(|plugin| update.execute([plugin])).sum()
+}
+
+/// Saves a plugin's moderators as names in the table `state`: `moderator/KEY/PLUGIN`.
+pub(crate) fn save_moderators(
+    connection: &Connection,
+    plugin: &str,
+    keys: &[PublicKey],
+) -> rusqlite::Result<()> {
+    let prefix = format!("moderator/{}/", PublicKey([0; 32]));
+    let sql =
+        "DELETE FROM state WHERE name GLOB 'moderator/*' AND substr(name, length(?1) + 1) = ?2";
+    connection.execute(sql, (prefix, plugin))?;
+
+    let mut insert = connection.prepare("REPLACE INTO state VALUES (?1, 1)")?;
+    keys.iter().try_for_each(|key| insert.execute([format!("moderator/{key}/{plugin}")]).map(drop))
+}
+
+/// Keeps back what the plugins have rejected for which these authors moderate. A removed event of theirs may be the
+/// report or list that was the reason.
+pub(crate) fn after_removals(
+    connection: &Connection,
+    authors: &[PublicKey],
+) -> rusqlite::Result<()> {
+    let mut plugins = BTreeSet::<String>::new();
+    for author in BTreeSet::from_iter(authors) {
+        // '0' is the character after '/'.
+        let mut select = connection.prepare_cached(
+            "SELECT substr(name, length(?1) + 2) FROM state WHERE name > ?1 || '/' AND name < ?1 || '0'",
+        )?;
+        for plugin in select.query_map([format!("moderator/{author}")], |row| row.get(0))? {
+            plugins.insert(plugin?);
+        }
+    }
+
+    if !plugins.is_empty() {
+        keep_back(connection, |plugin| plugins.contains(plugin))?;
+    }
+    Ok(())
 }
 
 /// Keeps back what the plugins have rejected that are off or have another scope now, before it is fetched again.
@@ -127,18 +228,17 @@ pub(crate) fn apply_scopes(
         }
     }
 
-    let kept = keep_back(connection, |plugin| !unchanged.contains(&plugin))?;
-    if !streams::any(connection)? {
-        return Ok(kept);
+    // Their rows in `gone` are about to be deleted.
+    if streams::any(connection)? {
+        let [rejected, held] = reasons_of_plugins();
+        connection.execute(ADD_OF_PEERS, ("[]", rejected, held))?;
     }
+    let kept = keep_back(connection, |plugin| !unchanged.contains(&plugin))?;
 
-    let of_peers = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) \
-         SELECT id, coalesce(name, ''), plugin, 'plugin' FROM gone LEFT JOIN topics USING (topic) \
-         WHERE cause & 15 IN (?2, ?3) AND plugin NOT NULL AND plugin NOT IN (SELECT value FROM json_each(?1)) \
-         AND id NOT IN (SELECT id FROM review_queue)";
-    let [rejected, held] = [DiscardReason::Rejected, DiscardReason::Held].map(discarded::number);
-    let unchanged = serde_json::json!(unchanged).to_string();
-    Ok(kept + connection.execute(of_peers, (unchanged, rejected, held))?)
+    let sql = "DELETE FROM kept_back WHERE number <= (SELECT max(number) FROM kept_back) - ?1 \
+               AND cause ISNULL AND place NOT GLOB ' *'";
+    connection.execute(sql, [MAX_WITH_PEERS])?;
+    Ok(kept)
 }
 
 /// Keeps back what the plugins have rejected that a stream's changed list leaves out.

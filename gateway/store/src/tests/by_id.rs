@@ -103,6 +103,7 @@ impl World {
             is_expired: false,
             is_approved: false,
             hides: Vec::new(),
+            passed: Vec::new(),
             deferred: None,
             account: None,
             vanish: event.kind == kinds::VANISH,

@@ -31,6 +31,7 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
             is_expired: false,
             is_approved: false,
             hides: Vec::new(),
+            passed: Vec::new(),
             deferred: None,
             account: None,
             vanish: event.kind == kinds::VANISH,

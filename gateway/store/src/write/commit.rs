@@ -30,6 +30,7 @@ use crate::{
     },
     open,
     owners::{deferred_sharing, list_versions, unfetched},
+    sending::remembered,
     tables::unconfirmed_events,
     tag_index::{TagIndex, TagWriter},
     totals::WHOLE_STORE,
@@ -84,6 +85,7 @@ impl Writer<'_> {
                     let confined = deletion_requests::confine(&transaction, write)?;
                     let write = confined.as_ref().unwrap_or(write);
                     let first = commit.entries.len();
+                    remembered::before_write(&transaction, write)?;
                     let committed = self.apply(&transaction, write, &mut commit.entries)?;
                     hidden::apply(
                         &transaction,
@@ -136,6 +138,7 @@ impl Writer<'_> {
                 group.extend(more(group));
             }
         }
+        remembered::after_removals(&transaction, &self.changed.authors_of_removed.borrow())?;
         self.changed.totals.write(&transaction)?;
         if self.head != before {
             open::set_head(&transaction, self.head)?;

@@ -182,6 +182,7 @@ pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Resul
         is_approved: write.is_approved,
         deferred: None,
         hides: write.hides.clone(),
+        passed: write.passed.clone(),
         account: account.clone(),
         vanish: false,
         in_flight: *in_flight,

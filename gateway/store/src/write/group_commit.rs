@@ -224,6 +224,7 @@ mod tests {
             is_expired: false,
             is_approved: false,
             hides: Vec::new(),
+            passed: Vec::new(),
             deferred: None,
             account: None,
             vanish: false,

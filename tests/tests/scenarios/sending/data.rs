@@ -15,8 +15,8 @@ use super::{
     },
     destination::{neighbor, readable},
     support::{
-        DAY_S, assert_says, eventually, has_problem, keep_file, next_second, note, publish, run,
-        wait_for_problem, wait_until_visible,
+        DAY_S, arrives, assert_says, bridge, eventually, has_problem, keep_file, next_second, note,
+        publish, relay, release, run, wait_for_problem, wait_until_visible,
     },
 };
 use crate::GATEWAY;
@@ -80,6 +80,33 @@ pub async fn restore_into_empty_directory(cell: &mut Cell) {
     cell.check().await;
 }
 
+pub async fn dismiss_doubt(cell: &mut Cell) {
+    run(&cell.gateway, "backup backup --with-key").await;
+    cell.gateway.stop().await;
+    let owed = cell.event("owed");
+    cell.expect(&owed, Withheld);
+
+    fs::remove_dir_all(cell.gateway.data_dir()).unwrap();
+    cell.resume_relay().await;
+    cell.command("restore backup").await;
+    let is_listed = async || {
+        run(&cell.gateway, "upstream show bridge --json").await.contains(&owed.id.to_hex())
+    };
+    assert!(eventually(is_listed).await);
+    wait_for_problem(&cell.gateway, "stream_unsent").await;
+    run(&cell.gateway, "problem dismiss stream_unsent bridge").await;
+
+    let filter = json!({"ids": [owed.id]});
+    let sync = format!("sync {} --direction up --filter {filter}", cell.relay.url());
+    let output = run(&cell.gateway, &sync).await;
+    cell.check().await;
+
+    release(&cell.gateway, &output, "--restore").await;
+    run(&cell.gateway, &sync).await;
+    cell.expect(&owed, Sent);
+    cell.check().await;
+}
+
 pub async fn restore_outbox_into_empty_directory(cell: &mut Cell) {
     run(&cell.gateway, "backup backup --with-key").await;
     cell.gateway.stop().await;
@@ -115,7 +142,7 @@ pub async fn restore_without_fetched(cell: &mut Cell) {
 }
 
 /// Runs the commands that `restore` prints. An import counts as writing, but not for what the stream had left out.
-pub async fn import_previous_data(cell: &mut Cell) {
+pub async fn import_previous_data(cell: &mut Cell, restores: usize) {
     run(&cell.gateway, "backup backup").await;
     let past = cell.sign("before the stream", cell.now() - 10 * DAY_S);
     let mut member = cell.member_with(&past, Withheld).await;
@@ -123,6 +150,44 @@ pub async fn import_previous_data(cell: &mut Cell) {
     member.stop().await;
 
     let output = cell.command("restore backup --force").await;
+    for _ in 1..restores {
+        next_second().await;
+        cell.command("restore backup --force").await;
+    }
+    import_as_advised(cell, &output).await;
+    wait_until_visible(&cell.gateway.url(), &past, true).await;
+    cell.check().await;
+}
+
+/// The note was written while `bridge` only received, and the relay of `other` was away.
+pub async fn import_what_another_stream_owes(cell: &mut Cell) {
+    cell.check().await;
+    let mut other = relay().await;
+    other.stop();
+    cell.append(&bridge(&other.url()).replace("'bridge'", "'other'"));
+    run(&cell.gateway, "config reload").await;
+    run(&cell.gateway, "backup backup").await;
+
+    run(&cell.gateway, "upstream edit bridge --direction down").await;
+    next_second().await;
+    let written = note("while it only received");
+    let mut member = neighbor(&cell.gateway).await;
+    publish(&member.topic_url("town"), &written).await;
+    cell.expect(&written, Withheld);
+    wait_until_visible(&cell.gateway.url(), &written, true).await;
+    member.stop().await;
+    next_second().await;
+    run(&cell.gateway, "upstream edit bridge --direction both").await;
+
+    let output = cell.command("restore backup --force").await;
+    import_as_advised(cell, &output).await;
+    other.restart().await;
+    arrives(&other, &written).await;
+    cell.check().await;
+}
+
+/// Exports the data from before the restore that has printed this, and imports it.
+async fn import_as_advised(cell: &Cell, output: &str) {
     let mut words = output.split_whitespace().map(|word| word.trim_matches('\''));
     let file = words.find(|word| word.ends_with("events.jsonl")).unwrap();
     let folder = Path::new(file).parent().unwrap();
@@ -133,8 +198,6 @@ pub async fn import_previous_data(cell: &mut Cell) {
     assert!(exported.status.success(), "{exported:?}");
 
     run(&cell.gateway, &format!("import --budget {file}")).await;
-    wait_until_visible(&cell.gateway.url(), &past, true).await;
-    cell.check().await;
 }
 
 pub async fn repair(cell: &mut Cell) {

@@ -18,11 +18,15 @@ use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
 
 use cell::{
     Cell,
+    Fate::{Sent, Withheld},
     Mode::{self, Running, Stopped},
     Way::{self, Inbox, Mail, Outbox, Stream, Topic},
 };
 use edits::By::{Command, File};
-use moderation::Action::{Ban, Delete, Hide};
+use moderation::{
+    Action::{Ban, Delete, Hide},
+    Source,
+};
 
 /// Cells mostly wait for retries, but each has up to two gateways.
 const MAX_CELLS_IN_FLIGHT: usize = 5;
@@ -110,7 +114,12 @@ table! {
         Stream, Running | Stopped, moderation::restore_after(Hide);
         Stream,           Stopped, data::restore_into_empty_directory();
         Outbox,           Stopped, data::restore_outbox_into_empty_directory();
-        Stream,           Stopped, data::import_previous_data();
+    }
+    what_follows_a_restore_sends_nothing_that_was_kept_back {
+        Stream,           Stopped, data::import_previous_data(1);
+        Stream,           Stopped, data::import_previous_data(2);
+        Stream,           Stopped, data::import_what_another_stream_owes();
+        Stream,           Stopped, data::dismiss_doubt();
     }
     a_repair_changes_nothing_about_sending {
         Inbox,            Stopped, data::repair();
@@ -169,12 +178,23 @@ table! {
         Stream, Running | Stopped, moderation::narrow_rejecting_plugin();
         Stream, Running,           moderation::take_plugin_from_stream();
     }
+    a_way_around_a_plugin_sends_nothing {
+        Stream, Running,           moderation::import_past_plugin();
+        Stream, Running | Stopped, moderation::add_stream_without_plugin(Source::Peer);
+        Stream, Running,           moderation::add_stream_without_plugin(Source::Relay);
+        Stream, Running,           moderation::fetch_for_other_topic(Sent);
+        Stream, Running,           moderation::fetch_for_other_topic(Withheld);
+        Stream, Running,           moderation::disable_for_note_of_two_topics();
+        Stream, Running,           moderation::take_word_off_blocklist();
+    }
     what_a_plugin_has_held_or_withheld_waits_for_a_decision {
-        Stream, Running | Stopped, moderation::holding_plugin();
+        Stream, Running | Stopped, moderation::holding_plugin(Source::Peer);
+        Stream, Running,           moderation::holding_plugin(Source::Import);
         Stream, Running | Stopped, moderation::outgoing_plugin();
     }
     losing_a_moderator_or_a_report_sends_nothing {
         Stream, Running | Stopped, moderation::remove_report(Delete);
+        Stream, Running | Stopped, moderation::remove_report_of_dropped_note();
         Stream, Running,           moderation::drop_moderator_of_dropped_note();
         Stream, Running,           moderation::drop_moderator();
         Stream, Running | Stopped, moderation::ban_moderator();

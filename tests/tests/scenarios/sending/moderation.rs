@@ -7,8 +7,8 @@ use serde_json::json;
 use super::{
     cell::{
         Cell,
-        Fate::{Sent, Withheld},
-        Way,
+        Fate::{self, Sent, Withheld},
+        Mode, Way,
     },
     destination::neighbor,
     support::{
@@ -21,6 +21,14 @@ pub enum Action {
     Ban,
     Delete,
     Hide,
+}
+
+/// From where an event arrives.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Source {
+    Import,
+    Peer,
+    Relay,
 }
 
 impl Action {
@@ -175,30 +183,58 @@ pub async fn narrow_hiding_plugin(cell: &mut Cell, scope: &str) {
     stays_as_shown(cell, &reported, "moderators").await;
 }
 
-/// Adds the stream `source`, which fetches this note from another relay. Returns once it has refused the note.
-async fn refuse_from_relay(cell: &mut Cell, event: &Event, keys: &str) -> ScriptedRelay {
+/// Adds a stream that fetches this note from another relay.
+async fn add_source(
+    cell: &mut Cell,
+    event: &Event,
+    name: &str,
+    topic: &str,
+    keys: &str,
+) -> ScriptedRelay {
     let source = relay().await;
     source.store(event);
     cell.expect(event, Withheld);
     let url = source.url();
     cell.append(&format!(
-        "[[upstream]]\nname = 'source'\nurls = ['{url}']\ntopics = ['town']\n{keys}\n"
+        "[[upstream]]\nname = '{name}'\nurls = ['{url}']\ntopics = ['{topic}']\n{keys}\n"
     ));
     run(&cell.gateway, "config reload").await;
-
-    let is_refused =
-        async || run(&cell.gateway, "refused --json").await.contains(&event.id.to_hex());
-    assert!(eventually(is_refused).await, "the note is not refused");
     source
 }
 
-pub async fn drop_moderator_of_dropped_note(cell: &mut Cell) {
+/// Adds the stream `source`, and returns once it has refused this note.
+async fn refuse_from_relay(cell: &mut Cell, event: &Event, keys: &str) -> ScriptedRelay {
+    let source = add_source(cell, event, "source", "town", keys).await;
+    wait_until_refused(cell, event).await;
+    source
+}
+
+async fn wait_until_refused(cell: &Cell, event: &Event) {
+    let is_refused =
+        async || run(&cell.gateway, "refused --json").await.contains(&event.id.to_hex());
+    assert!(eventually(is_refused).await, "the note is not refused");
+}
+
+/// Lets a stream with `drop_hidden` refuse a note for the report "of a key".
+async fn drop_note(cell: &mut Cell) -> (Event, ScriptedRelay) {
     report(cell).await;
     let dropped = note("dropped");
     let tags: &[&[&str]] = &[&["p", &dropped.pubkey.to_hex(), "spam"]];
     cell.publish(&events::event(&cell.user, 1_984, "of a key", tags, cell.now()), Withheld).await;
-    let _source = refuse_from_relay(cell, &dropped, "drop_hidden = true").await;
+    let source = refuse_from_relay(cell, &dropped, "drop_hidden = true").await;
+    (dropped, source)
+}
 
+pub async fn remove_report_of_dropped_note(cell: &mut Cell) {
+    let (dropped, _source) = drop_note(cell).await;
+    cell.command(&Action::Delete.command(cell.way, &cell.event("of a key"))).await;
+    cell.gateway.stop().await;
+    cell.gateway.resume().await;
+    stays_as_shown(cell, &dropped, "moderators").await;
+}
+
+pub async fn drop_moderator_of_dropped_note(cell: &mut Cell) {
+    let (dropped, _source) = drop_note(cell).await;
     run(&cell.gateway, &format!("topic moderators town --remove {}", cell.user.public_key())).await;
     cell.gateway.stop().await;
     cell.gateway.resume().await;
@@ -235,6 +271,85 @@ pub async fn take_plugin_from_stream(cell: &mut Cell) {
     stays_as_shown(cell, &rejected, "blocklist").await;
 }
 
+pub async fn add_stream_without_plugin(cell: &mut Cell, first: Source) {
+    add_blocklist(cell).await;
+    run(&cell.gateway, "plugin add moderators --grant kv,lookup,hiding,known-authors").await;
+    let rejected = note("rejected");
+    if first == Source::Peer {
+        cell.member_with(&rejected, Withheld).await.stop().await;
+        if cell.mode == Mode::Stopped {
+            // Any change of the rules makes the gateway fetch refused events of members again.
+            cell.command("plugin config blocklist words+=other").await;
+        }
+    } else {
+        refuse_from_relay(cell, &rejected, "").await;
+    }
+
+    let _source = add_source(cell, &rejected, "second", "town", "plugins = ['moderators']").await;
+    stays_as_shown(cell, &rejected, "blocklist").await;
+}
+
+/// The note was rejected for `garden`. It goes from `town` to the relay only if the plugin is not for `town`.
+pub async fn fetch_for_other_topic(cell: &mut Cell, fate: Fate) {
+    add_blocklist(cell).await;
+    run(&cell.gateway, "topic join garden").await;
+    run(&cell.gateway, "plugin add moderators --grant kv,lookup,hiding,known-authors").await;
+    if fate == Sent {
+        run(&cell.gateway, "plugin set blocklist topics=garden").await;
+    }
+    let rejected = note("rejected");
+    let _first = add_source(cell, &rejected, "first", "garden", "").await;
+    wait_until_refused(cell, &rejected).await;
+
+    let _second = add_source(cell, &rejected, "second", "town", "plugins = ['moderators']").await;
+    wait_until_visible(&cell.gateway.topic_url("town"), &rejected, true).await;
+    cell.expect(&rejected, fate);
+    cell.check().await;
+}
+
+pub async fn import_past_plugin(cell: &mut Cell) {
+    add_blocklist(cell).await;
+    run(&cell.gateway, "plugin set blocklist origins=upstream").await;
+    let rejected = note("rejected");
+    let _source = refuse_from_relay(cell, &rejected, "").await;
+
+    import(cell, &rejected).await;
+    stays_as_shown(cell, &rejected, "blocklist").await;
+}
+
+async fn import(cell: &Cell, event: &Event) {
+    let file = cell.gateway.config_file().with_file_name("events.jsonl");
+    std::fs::write(&file, json!(event).to_string()).unwrap();
+    run(&cell.gateway, &format!("import --topic town {}", file.display())).await;
+}
+
+/// The note is stored for a topic that the plugin does not check.
+pub async fn disable_for_note_of_two_topics(cell: &mut Cell) {
+    add_blocklist(cell).await;
+    run(&cell.gateway, "topic join garden").await;
+    run(&cell.gateway, "plugin set blocklist topics=town").await;
+    let rejected = note("rejected");
+    let _first = add_source(cell, &rejected, "first", "garden", "").await;
+    wait_until_visible(&cell.gateway.topic_url("garden"), &rejected, true).await;
+    let _source = refuse_from_relay(cell, &rejected, "").await;
+
+    run(&cell.gateway, "plugin disable blocklist").await;
+    let _second = add_source(cell, &rejected, "second", "town", "").await;
+    stays_as_shown(cell, &rejected, "blocklist").await;
+}
+
+/// The control: the plugin is asked again, and lets the note pass.
+pub async fn take_word_off_blocklist(cell: &mut Cell) {
+    add_blocklist(cell).await;
+    let rejected = note("rejected");
+    let _source = refuse_from_relay(cell, &rejected, "").await;
+
+    run(&cell.gateway, "plugin config blocklist words=other").await;
+    let _second = add_source(cell, &rejected, "second", "town", "").await;
+    cell.expect(&rejected, Sent);
+    cell.check().await;
+}
+
 pub async fn outgoing_plugin(cell: &mut Cell) {
     add_blocklist(cell).await;
     run(&cell.gateway, "plugin set blocklist directions=to-upstream").await;
@@ -248,8 +363,8 @@ pub async fn outgoing_plugin(cell: &mut Cell) {
     stays_until_released(cell, &rejected, &output, "blocklist").await;
 }
 
-/// The member delivers the held note again once the plugin is off.
-pub async fn holding_plugin(cell: &mut Cell) {
+/// The held note arrives again once the plugin is off.
+pub async fn holding_plugin(cell: &mut Cell, again: Source) {
     run(&cell.gateway, &format!("owner add {}", cell.user.public_key())).await;
     let tags: &[&[&str]] = &[&["p", &Keys::generate().public_key().to_hex()]];
     cell.publish(&events::event(&cell.user, 3, "follows", tags, cell.now()), Withheld).await;
@@ -257,14 +372,21 @@ pub async fn holding_plugin(cell: &mut Cell) {
     run(&cell.gateway, "plugin config web-of-trust unknown=hold").await;
 
     let held = note("held");
-    let member = neighbor(&cell.gateway).await;
+    let mut member = neighbor(&cell.gateway).await;
     publish(&member.topic_url("town"), &held).await;
     cell.expect(&held, Withheld);
     let is_held =
         async || run(&cell.gateway, "review list --json").await.contains(&held.id.to_hex());
     assert!(eventually(is_held).await, "the note is not held");
 
+    if again == Source::Import {
+        member.stop().await;
+    }
     cell.command("plugin disable web-of-trust").await;
+    if again == Source::Import {
+        import(cell, &held).await;
+        member.resume().await;
+    }
     cell.synchronize().await;
     wait_until_visible(&cell.gateway.topic_url("town"), &held, true).await;
 

@@ -1,6 +1,7 @@
 //! Tests of the capabilities `kv` and `lookup`, used by a plugin.
 
 use super::*;
+use crate::wasm::deadline::thread_time;
 
 #[test]
 fn instances_share_stored_data() {
@@ -55,11 +56,24 @@ fn the_manifest_sets_the_quota() {
 
 /// A store in which every author has 70 events and follows one.
 struct Full {
-    is_slow: bool,
+    /// Runs before it reads the rows of an author, and in each count.
+    delay: fn(),
 }
 
-const FAST: Full = Full { is_slow: false };
-const SLOW: Full = Full { is_slow: true };
+const FAST: Full = Full { delay: || () };
+
+/// Uses this much CPU time.
+fn compute(ms: u64) {
+    let started_at = Instant::now();
+    let now = || thread_time().unwrap_or_else(|| started_at.elapsed());
+    let end = now() + Duration::from_millis(ms);
+    while now() < end {}
+}
+
+/// Waits like a thread on a busy machine, or for a slow disk.
+fn wait(ms: u64) {
+    thread::sleep(Duration::from_millis(ms));
+}
 
 impl Lookup for Full {
     fn author(
@@ -68,13 +82,7 @@ impl Lookup for Full {
         max: u32,
         cost: &mut LookupBudget,
     ) -> Result<AuthorStats, LookupError> {
-        if self.is_slow {
-            loop {
-                // Reading the rows takes longer than the time limit.
-                thread::sleep(Duration::from_millis(5));
-                cost.spend(64)?;
-            }
-        }
+        (self.delay)();
         cost.spend(70)?;
         Ok(AuthorStats { events: max.min(70), profile: true, follows: false })
     }
@@ -87,10 +95,7 @@ impl Lookup for Full {
         max: u32,
         cost: &mut LookupBudget,
     ) -> Result<u32, LookupError> {
-        if self.is_slow {
-            thread::sleep(Duration::from_millis(200));
-            return Ok(1);
-        }
+        (self.delay)();
         cost.spend(1)?;
         assert_eq!((kinds, since), (&[1, 7][..], 1_000));
         Ok(max.min(u32::try_from(authors.len()).unwrap() * 70))
@@ -180,19 +185,39 @@ fn queries_of_a_call_are_limited() {
 
 #[test]
 fn slow_queries_use_up_the_time_of_the_call() {
-    let mut plugins = with(SLOW);
+    // The 20 ms are for all 50 together. By the clock, they may last 800 ms.
+    let mut plugins = with(Full { delay: || wait(801) });
     let started_at = Instant::now();
     let answer = plugins.answer(&format!("asks {AUTHOR} 50"));
     assert_eq!(answer, "blocked: 0 answered, 50 refused");
-    // 20 ms for all 50 together, plus delays of the machine.
     assert!(started_at.elapsed() < Duration::from_secs(10), "{:?}", started_at.elapsed());
+
+    // The query that uses up the time may still end.
+    let answer = with(Full { delay: || compute(21) }).answer(&format!("asks {AUTHOR} 50"));
+    assert!(answer.ends_with(" 49 refused") || answer.ends_with(" 50 refused"), "{answer}");
 }
 
 #[test]
 fn query_time_counts_as_call_time() {
-    let mut plugins = Plugins::new()
+    let cases: [fn(); 2] = [|| compute(101), || wait(4_001)];
+    for delay in cases {
+        let mut plugins = with_100_ms(Full { delay });
+        let log =
+            logged(|| assert_eq!(plugins.answer("count  1,7 1000 1"), "error: plugin a failed"));
+        assert!(log.contains("it ran longer than 100 ms"), "{log}");
+    }
+}
+
+/// A plugin guesses after a failed query, and is skipped after a failed call. So a wait must not cause either.
+#[cfg(unix)]
+#[test]
+fn a_busy_machine_changes_no_answer() {
+    let mut plugins = with_100_ms(Full { delay: || wait(60) });
+    assert_eq!(plugins.answer(&format!("asks {AUTHOR} 2")), "blocked: 2 answered, 0 refused");
+}
+
+fn with_100_ms(lookup: Full) -> Loaded {
+    Plugins::new()
         .store_fixture("a", "limits.time_ms = 100\n")
-        .load_with(HostServices { lookup: Arc::new(SLOW), ..services() });
-    let log = logged(|| assert_eq!(plugins.answer("count  1 1 1"), "error: plugin a failed"));
-    assert!(log.contains("it ran longer than 100 ms"), "{log}");
+        .load_with(HostServices { lookup: Arc::new(lookup), ..services() })
 }

@@ -65,6 +65,33 @@ impl Deadline {
     }
 }
 
+/// Measures what the host does for a plugin, by the same rule as [`Deadline`].
+pub struct Stopwatch {
+    started_at: Instant,
+    cpu_time_at_start: Option<Duration>,
+}
+
+impl Stopwatch {
+    pub fn start() -> Self {
+        Self { started_at: Instant::now(), cpu_time_at_start: thread_time() }
+    }
+
+    /// Returns when this much time is used up, however little the thread runs.
+    pub fn latest_end(&self, limit: Duration) -> Instant {
+        let factor = if self.cpu_time_at_start.is_some() { MAX_WALL_FACTOR } else { 1 };
+        self.started_at + limit * factor
+    }
+
+    /// Returns the time that counts towards a limit.
+    pub fn used(&self) -> Duration {
+        let elapsed = self.started_at.elapsed();
+        match (self.cpu_time_at_start, thread_time()) {
+            (Some(then), Some(now)) => now.saturating_sub(then).max(elapsed / MAX_WALL_FACTOR),
+            _ => elapsed,
+        }
+    }
+}
+
 fn half(limit: Duration) -> u64 {
     u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).div_ceil(2)
 }

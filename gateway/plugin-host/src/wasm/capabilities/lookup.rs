@@ -1,9 +1,6 @@
 //! Capability `lookup`: store queries with limited cost.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{Audience, Lookup, LookupBudget, LookupError, Role, StoreError};
 use nostr_gateway_protocol::{
@@ -19,6 +16,7 @@ use crate::wasm::{
         types::{EventResult, Filter},
     },
     convert,
+    deadline::Stopwatch,
 };
 
 impl Capability {
@@ -62,7 +60,7 @@ pub struct Lookups {
     store: Option<Arc<dyn Lookup>>,
     /// Remaining quota of the current call.
     left: LookupQuota,
-    /// Duration of all queries in the current call.
+    /// The time that all queries of the current call have used.
     total_time: Duration,
 }
 
@@ -85,22 +83,26 @@ impl Lookups {
         if self.left.rows == 0 || self.left.time.is_zero() {
             return Err(Error::Cost);
         }
-        let started_at = Instant::now();
+
+        // A plugin has to guess after a failed query, so a busy machine must not make one fail. Within a query, the rows
+        // limit the CPU time.
+        let stopwatch = Stopwatch::start();
         let rows = self.left.rows.min(self.left.rows_per_query);
-        let mut cost = LookupBudget::new(rows, started_at + self.left.time);
+        let mut cost = LookupBudget::new(rows, stopwatch.latest_end(self.left.time));
         let answer = query(&**store, &mut cost);
-        let elapsed = started_at.elapsed();
+        let used = stopwatch.used();
+
         // Every query costs at least one row.
         self.left.rows = self.left.rows.saturating_sub(cost.read().max(1));
-        self.left.time = self.left.time.saturating_sub(elapsed);
-        self.total_time += elapsed;
+        self.left.time = self.left.time.saturating_sub(used);
+        self.total_time += used;
         answer
     }
 }
 
 impl Host {
-    /// Runs a query, and counts its duration as time of the call. The epoch deadline does not suffice: it is
-    /// only checked when the guest runs again, and ignores the time that the thread has waited.
+    /// Runs a query, and counts its time as time of the call. The epoch deadline does not suffice: it is only checked
+    /// when the guest runs again.
     fn run_query<T>(
         &mut self,
         query: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep};
 use super::{RelaySyncError, SyncRun, connect, count};
 use crate::{
     config::SYNC_NAME,
-    publish::RECHECK_AFTER,
     relays::{
         Connection, Delay, ENDS_CONNECTION, Outgoing, Priority, PublishRefusal, SendResult,
         Withholding,
@@ -36,7 +35,6 @@ const REFUSALS: u64 = 20;
 /// An event that is not done yet.
 struct Offer {
     outgoing: Outgoing,
-    read_at: Instant,
     refusals: u32,
     losses: u32,
     /// The relay's last unclear refusal, and how many events it had accepted by then.
@@ -105,7 +103,6 @@ impl SyncRun<'_> {
     }
 
     async fn offers(&self, ids: &[EventId]) -> Result<Vec<Offer>, StoreError> {
-        let read_at = Instant::now();
         let events = self.read(ids.to_vec()).await?;
         let mut origins = self.parts.reader.origins(ids.to_vec()).await?;
         let mut offers = Vec::new();
@@ -120,7 +117,7 @@ impl SyncRun<'_> {
                 origin,
                 priority: Priority::History,
             };
-            offers.push(Offer { outgoing, read_at, refusals: 0, losses: 0, refused: None });
+            offers.push(Offer { outgoing, refusals: 0, losses: 0, refused: None });
         }
         Ok(offers)
     }
@@ -136,6 +133,14 @@ impl SyncRun<'_> {
             .await
     }
 
+    /// Tells whether an event was removed, hidden or kept back since the comparison, which may be hours ago.
+    async fn look_up(&self, id: EventId) -> Result<Option<Withholding>, StoreError> {
+        // In this order, because an event is kept back in the commit that ends its hiding.
+        let stays = self.read(vec![id]).await?.is_empty()
+            || !self.parts.sending.kept_back_among(vec![id]).await?.is_empty();
+        Ok(stays.then_some(Withholding::Removed))
+    }
+
     /// Sends one event, and waits while the relay limits the rate. Returns it if it is not done.
     async fn offer(
         &self,
@@ -147,12 +152,7 @@ impl SyncRun<'_> {
         }
         let mut progress = (self.counts.change().sent, Instant::now());
         let (cause, text) = loop {
-            let look_up = async {
-                let is_gone = offer.read_at.elapsed() > RECHECK_AFTER
-                    && self.read(vec![offer.outgoing.event.id]).await?.is_empty();
-                Ok(is_gone.then_some(Withholding::Removed))
-            };
-            match client.send(&offer.outgoing, look_up).await {
+            match client.send(&offer.outgoing, self.look_up(offer.outgoing.event.id)).await {
                 SendResult::Accepted { .. } => {
                     self.counts.change().sent += 1;
                     self.accepted.lock().push(offer.outgoing.event.id);

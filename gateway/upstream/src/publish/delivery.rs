@@ -10,7 +10,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::EventId;
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{RECHECK_AFTER, RelayPublisher, queue::QueuedEvent};
+use super::{RelayPublisher, queue::QueuedEvent};
 use crate::relays::{Connection, Outgoing, Priority, SendResult, Withholding};
 
 /// Answers that are recorded between two saves.
@@ -24,7 +24,7 @@ impl RelayPublisher {
         let selection = self.selection.clone();
         let is_private = queued_event.seq > 0
             && queued_event.topic.as_ref().is_some_and(|topic| selection.is_private(topic));
-        let QueuedEvent { seq, event, topic, origin, since, .. } = queued_event;
+        let QueuedEvent { seq, event, topic, origin, .. } = queued_event;
         let outgoing = Outgoing {
             is_of_owner: self.start.owners.contains(&event.pubkey),
             event,
@@ -41,8 +41,7 @@ impl RelayPublisher {
                 if is_outdated(&*reader, &outgoing.event).await? {
                     return Ok(Some(Withholding::Barred(OUTDATED)));
                 }
-                let has_waited = seq > 0 && since.elapsed() > RECHECK_AFTER;
-                let is_gone = has_waited && !is_in_log(&*reader, seq, &selection).await?;
+                let is_gone = seq > 0 && !is_in_log(&*reader, seq, &selection).await?;
                 Ok(is_gone.then_some(Withholding::Removed))
             };
             let result = client.send(&outgoing, look_up).await;

@@ -46,9 +46,6 @@ const PAGE: usize = 500;
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before retrying after a local failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// An event that was pending for longer is looked up before it is sent, because it may be gone. Shorter than
-/// every delay and backoff.
-pub(crate) const RECHECK_AFTER: Duration = Duration::from_millis(250);
 /// Ephemeral events in flight; further ones are dropped.
 const MAX_EPHEMERAL_IN_FLIGHT: usize = 64;
 

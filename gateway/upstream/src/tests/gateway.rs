@@ -7,6 +7,7 @@ use nostr_gateway_pipeline::{
     Origin, Outcome, Policy, PolicyWorker, PrivateTopics, Role, Routes, Routing, ScanItem, Scope,
     StartIngest, Target, Withheld,
     config::LimitsConfig,
+    hiding::{Hide, HidingChange, HidingStore, Selection},
     metrics::Metrics,
     moderation::Change,
     rights::{Ban, RightsChange, RightsWriter},
@@ -131,6 +132,25 @@ impl Gateway {
             RightsChange::Unban(ban)
         };
         in_no_time(Box::pin(self.rights.change(change))).await.unwrap();
+    }
+
+    /// Hides all stored events, as this plugin would.
+    pub fn hide_all(&self, plugin: &str) {
+        let hide = Hide {
+            topic: None,
+            plugin: Some(plugin.to_owned()),
+            reason: "spam".to_owned(),
+            by: None,
+        };
+        let change = |row| HidingChange {
+            row,
+            old: Vec::new(),
+            new: vec![hide.clone()],
+            undecided: Vec::new(),
+        };
+
+        let rows = self.store.select_rows(plugin, &Selection::default()).unwrap();
+        self.store.change_hiding(rows.into_iter().map(change).collect()).unwrap();
     }
 
     pub async fn change_rules(&self, change: Change) {

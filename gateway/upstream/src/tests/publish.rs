@@ -255,6 +255,21 @@ async fn deleted_and_expired_events_are_not_sent() {
     assert_eq!(paused["waiting"], 3, "{paused}");
 }
 
+/// Four events are unanswered when all are hidden. The next one has its turn 90 ms later.
+#[tokio::test(start_paused = true)]
+async fn an_event_that_has_just_been_read_is_not_sent_once_it_is_hidden() {
+    let gateway = Gateway::start().await;
+    let relay = Relay::new(Script { delay: Duration::from_millis(100), ..Script::default() }, &[]);
+    gateway.apply(&[stream("s", &relay, json!({"direction": "up"}))]).await;
+    gateway.wait_for_relay("s", is_connected).await;
+
+    gateway.publish(&new_notes(20)).await;
+    sleep(Duration::from_millis(10)).await;
+    gateway.hide_all("filter");
+
+    assert_eq!(relay.events_when_quiet(QUIET_PERIOD).await, 4);
+}
+
 /// Tests `OK false` with each prefix, repeated OKs and missing OKs.
 #[tokio::test(start_paused = true)]
 async fn each_kind_of_rejection_is_handled() {

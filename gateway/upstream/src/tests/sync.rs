@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use nostr_gateway_pipeline::hiding::HidingStore;
 use nostr_gateway_protocol::Filter;
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
@@ -95,6 +96,30 @@ async fn a_sync_waits_for_busy_relays_and_fails_on_errors() {
         relay.change(|script| script.req = OnReq::Serve);
     });
     assert_eq!(counts["added"], 30, "{counts}");
+}
+
+/// The relay has limited the rate, so the sync offers its events again later.
+#[tokio::test(start_paused = true)]
+async fn a_running_sync_does_not_send_what_is_hidden_or_kept_back() {
+    for is_plugin_disabled in [false, true] {
+        let gateway = Gateway::start().await;
+        gateway.import("town", &notes(20, events::now() - 10_000)).await;
+        let end = (Instant::now() + Duration::from_millis(2_500)).into_std();
+        let relay = Relay::new(Script::on_event(OnEvent::RateLimitedUntil(end)), &[]);
+
+        let (counts, ()) = tokio::join!(sync(&gateway, up(&relay, None)), async {
+            until("the first offer", || relay.counts().verb("EVENT") > 0).await;
+            gateway.hide_all("filter");
+            if is_plugin_disabled {
+                assert_eq!(gateway.store.undo_hiding("filter").unwrap(), 20);
+            }
+        });
+        assert_eq!(
+            [&counts["sent"], &counts["stayed"]],
+            [0, 20],
+            "disabled: {is_plugin_disabled}, {counts}"
+        );
+    }
 }
 
 /// Tests relays with small pages, short messages and newer versions of events.

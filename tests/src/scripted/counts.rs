@@ -29,6 +29,8 @@ pub struct Counts {
     pub malformed: u64,
     /// How often each event was received, by id.
     pub events: BTreeMap<String, u64>,
+    /// The same ids, in the order of their first arrival.
+    pub arrivals: Vec<String>,
     /// The latest REQ and NEG-OPEN messages.
     pub requests: VecDeque<Value>,
     /// The maximum number of concurrent subscriptions on one connection.
@@ -97,6 +99,9 @@ impl SharedCounts {
                 }
                 "EVENT" => {
                     let id = message[1]["id"].as_str().unwrap_or_default().to_owned();
+                    if !counts.events.contains_key(&id) {
+                        counts.arrivals.push(id.clone());
+                    }
                     *counts.events.entry(id).or_default() += 1;
                 }
                 _ => {}

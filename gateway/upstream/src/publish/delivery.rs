@@ -9,6 +9,7 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::EventId;
 use nostr_gateway_sys::clock::unix_now;
+use tokio::task::coop::unconstrained;
 
 use super::{RelayPublisher, queue::QueuedEvent};
 use crate::relays::{Connection, Outgoing, Priority, SendResult, Withholding};
@@ -33,7 +34,9 @@ impl RelayPublisher {
             origin,
             priority: Priority::Live,
         };
-        Box::pin(async move {
+
+        // If tokio made it yield between two steps, the next event could overtake it.
+        Box::pin(unconstrained(async move {
             if is_private {
                 return (seq, SendResult::Withheld(Withholding::Barred("its topic is private")));
             }
@@ -49,7 +52,7 @@ impl RelayPublisher {
                 record_receipt(&mut receipts.lock(), outgoing.event.id, &result);
             }
             (seq, result)
-        })
+        }))
     }
 }
 

@@ -33,6 +33,8 @@ pub(super) struct Link {
     pub diagnosing: tokio::sync::Mutex<()>,
     /// Held for writing by an event that must be sent alone.
     pub sending: RwLock<()>,
+    /// Events queue for it during their last check, so that they leave in order.
+    pub send_order: tokio::sync::Mutex<()>,
 }
 
 pub(super) struct Usage {
@@ -90,6 +92,7 @@ impl Link {
             spare_subscription: tokio::sync::Mutex::default(),
             diagnosing: tokio::sync::Mutex::default(),
             sending: RwLock::default(),
+            send_order: tokio::sync::Mutex::default(),
         }
     }
 

@@ -151,7 +151,12 @@ impl Connection {
         } else {
             (None, Some(self.link().sending.read().await))
         };
-        match last_check.await {
+
+        // The checks run side by side, and a later one may end first. The lock is fair.
+        let (turn, checked) = tokio::join!(self.link().send_order.lock(), last_check);
+        drop(turn);
+
+        match checked {
             Ok(None) => self.publish(event).await,
             Ok(Some(withholding)) => SendResult::Withheld(withholding),
             Err(error) => later(Delay::StoreFailed, &error, LOCAL_RETRY_DELAY),

@@ -46,6 +46,23 @@ async fn new_events_are_sent_from_the_start_of_the_stream() {
     assert_eq!(gateway.setup.metrics.upstream_sent.get_or_create(&labels).get(), 50);
 }
 
+/// Some relays take a reply only after its note. The lookups before sending run on several threads. These notes are too
+/// few to widen the window, where events also wait for the connection.
+#[tokio::test(start_paused = true)]
+async fn events_leave_in_the_order_of_the_log() {
+    let (gateway, relay) = (Gateway::start().await, Relay::empty());
+    relay.go_offline();
+    gateway.apply(&[stream("s", &relay, json!({"direction": "up"}))]).await;
+    let notes = new_notes(100);
+    for note in notes.chunks(1) {
+        gateway.publish(note).await;
+    }
+
+    relay.go_online();
+    relay.has_exactly(&notes).await;
+    assert_eq!(relay.counts().arrivals, Vec::from_iter(notes.iter().map(|note| note.id.to_hex())));
+}
+
 #[tokio::test(start_paused = true)]
 async fn history_selects_older_events_to_send() {
     let (gateway, relay) = (Gateway::start().await, Relay::empty());

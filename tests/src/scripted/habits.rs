@@ -42,6 +42,8 @@ pub struct Habits {
     pub max_value_bytes: Option<usize>,
     /// A REQ is closed if a tag value contains this text.
     pub refused_value: Option<String>,
+    /// A REQ is closed in strfry's words if a filter names this kind.
+    pub restricted_kind: Option<u16>,
     /// A REQ is closed if a filter names no kind.
     pub needs_kinds: bool,
     /// nostr-rs-relay's `limit_scrapers`: a REQ gets a bare EOSE, and no live events, if a filter has no ids and
@@ -52,6 +54,11 @@ pub struct Habits {
     /// nostream's rate limit: each message adds 1 to a score that halves in a minute. Above 240, a message gets
     /// only a NOTICE. This is the score at the start.
     pub message_score: Option<f64>,
+    /// noteguard's read budget, in bytes at once and each minute. An answer ends with a plain EOSE at the first
+    /// event that does not fit.
+    pub read_budget: Option<u64>,
+    /// A REQ is closed while less than 512 bytes of it are left. The reason names the budget.
+    pub names_read_budget: bool,
     /// A NOTICE at the start of each connection.
     pub greeting: Option<String>,
     /// A NOTICE before the answer to each REQ and EVENT.
@@ -87,6 +94,8 @@ pub enum Failure {
     Throttling,
     /// Answers stop after one event, without EOSE.
     Stalling,
+    /// Each REQ gets an EOSE without events.
+    Blank,
     /// Each event is refused with these words.
     RefusesEvents(&'static str),
 }
@@ -103,6 +112,13 @@ impl Habits {
             Some("blocked: this filter is not allowed")
         } else if self.max_event_limit.is_some_and(|max| filter.limit > Some(max)) {
             Some("error: scraper")
+        } else if filter
+            .kinds
+            .iter()
+            .flatten()
+            .any(|kind| Some(kind.as_u16()) == self.restricted_kind)
+        {
+            Some("ERROR: auth-required: sign in first")
         } else if self.needs_kinds && kind_count(filter) == 0 {
             Some("blocked: a filter needs a kind")
         } else {

@@ -54,8 +54,8 @@ struct Shared {
     counts: SharedCounts,
     usage: Mutex<Usage>,
     live: broadcast::Sender<Arc<Stored>>,
-    /// Closes all open subscriptions with this reason.
-    closing: broadcast::Sender<String>,
+    /// Ends all open subscriptions, with this reason or without a word.
+    closing: broadcast::Sender<Option<String>>,
     /// Closes all open connections.
     hang_up: broadcast::Sender<()>,
     /// Stops serving all open connections.
@@ -133,7 +133,13 @@ impl ScriptedRelay {
     /// Closes all subscriptions (CLOSED). New ones are accepted.
     pub fn close_subscriptions(&self, reason: &str) {
         // There may be no connection.
-        let _ = self.shared.closing.send(reason.to_owned());
+        let _ = self.shared.closing.send(Some(reason.to_owned()));
+    }
+
+    /// Drops all subscriptions without a word. New ones are accepted.
+    pub fn forget_subscriptions(&self) {
+        // There may be no connection.
+        let _ = self.shared.closing.send(None);
     }
 
     /// Closes all connections. New ones are accepted.

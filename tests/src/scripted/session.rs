@@ -27,7 +27,7 @@ pub(super) struct Session {
     shared: Arc<Shared>,
     live: broadcast::Receiver<Arc<Stored>>,
     /// Reasons with which all subscriptions are to be closed.
-    closing: broadcast::Receiver<String>,
+    closing: broadcast::Receiver<Option<String>>,
     subscriptions: BTreeMap<String, Vec<Filter>>,
     negentropies: HashMap<String, Negentropy<'static, NegentropyStorageVector>>,
     /// Subscriptions with [`super::OnReq::Endless`], and their interval.
@@ -90,7 +90,9 @@ impl Session {
             },
             Ok(reason) = self.closing.recv() => {
                 for name in std::mem::take(&mut self.subscriptions).into_keys() {
-                    self.send_json(&json!(["CLOSED", name, reason])).await?;
+                    if let Some(reason) = &reason {
+                        self.send_json(&json!(["CLOSED", name, reason])).await?;
+                    }
                 }
                 Ok(())
             }

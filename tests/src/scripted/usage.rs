@@ -22,6 +22,8 @@ pub(super) struct Usage {
     /// The events that were counted, and in which minute.
     events: (u64, u64),
     stalled_answers: u32,
+    /// What was left of the read budget, and when.
+    bytes_left: Option<(f64, Instant)>,
 }
 
 impl Usage {
@@ -34,6 +36,7 @@ impl Usage {
             message_score: None,
             events: (0, 0),
             stalled_answers: 0,
+            bytes_left: None,
         }
     }
 
@@ -78,6 +81,22 @@ impl Usage {
         let count = if counted_in == minute { count + 1 } else { 1 };
         self.events = (count, minute);
         habits.events_per_minute.is_none_or(|max| count <= max)
+    }
+
+    /// What is left of the read budget.
+    pub fn bytes_left(&self, habits: &Habits) -> f64 {
+        let Some(budget) = habits.read_budget.map(|bytes| bytes as f64) else { return f64::MAX };
+        let (left, at) = self.bytes_left.unwrap_or((budget, Instant::now()));
+        budget.min(left + budget * at.elapsed().as_secs_f64() / 60.0)
+    }
+
+    /// Takes bytes from the read budget. Returns whether they fit.
+    pub fn admit_bytes(&mut self, habits: &Habits, bytes: usize) -> bool {
+        let left = self.bytes_left(habits) - bytes as f64;
+        if left >= 0.0 {
+            self.bytes_left = Some((left, Instant::now()));
+        }
+        left >= 0.0
     }
 
     /// Counts an answer that may stall. Returns whether it does.

@@ -53,6 +53,15 @@ impl Session {
         if !self.shared.usage().admit_filters(&script.habits, filters.len() as u64) {
             return self.disturb(&json!(["CLOSED", name, "rate-limited: too many requests"])).await;
         }
+        if let Some(budget) = script.habits.read_budget
+            && script.habits.names_read_budget
+            && self.shared.usage().bytes_left(&script.habits) < 512.0
+        {
+            let reason = format!(
+                "ERROR: read bandwidth budget exhausted ({budget} bytes/min per IP) (retry in 30ms)"
+            );
+            return self.disturb(&json!(["CLOSED", name, reason])).await;
+        }
         match script.req {
             OnReq::Serve => self.serve(&name, filters, script.max_limit).await,
             OnReq::Silence => Ok(()),
@@ -122,7 +131,7 @@ impl Session {
                 self.disturb(&json!(["NOTICE", text])).await?;
             }
         }
-        let found = self.find(&filters, limit);
+        let found = self.cut(self.find(&filters, limit), &habits);
         if self.stalls(&found, &habits) {
             self.shared.count_disturbance();
             return self.send_stored(name, &found[..found.len().min(1)]).await;
@@ -135,6 +144,20 @@ impl Session {
         let open = self.subscriptions.len();
         self.shared.counts.add(|counts| counts.subscriptions = counts.subscriptions.max(open));
         self.send_json(&json!(["EOSE", name])).await
+    }
+
+    /// Leaves out the events that the relay does not send now, without a word.
+    fn cut(&self, mut found: Vec<Arc<Stored>>, habits: &Habits) -> Vec<Arc<Stored>> {
+        let mut usage = self.shared.usage();
+        let is_blank = usage.failures(habits).contains(&Failure::Blank);
+        let fits =
+            |stored: &&Arc<Stored>| !is_blank && usage.admit_bytes(habits, stored.json.len());
+        let count = found.iter().take_while(fits).count();
+        if count < found.len() {
+            self.shared.count_disturbance();
+            found.truncate(count);
+        }
+        found
     }
 
     fn stalls(&self, found: &[Arc<Stored>], habits: &Habits) -> bool {

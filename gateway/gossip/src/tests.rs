@@ -317,6 +317,10 @@ impl TopicStore for MemoryTopics {
         async { Ok(()) }.boxed()
     }
 
+    fn last_refetch(&self, _: TopicName) -> BoxFuture<'_, Result<u64, StoreError>> {
+        async { Ok(0) }.boxed()
+    }
+
     fn withdraw_events(
         &self,
         _: TopicName,

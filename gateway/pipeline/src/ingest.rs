@@ -130,7 +130,8 @@ impl Ingest {
     /// A counter that increases with every change of the policy or the operator's rules. Events that were
     /// refused before may then be accepted.
     pub fn rules_version(&self) -> u64 {
-        self.changes.load(Ordering::Acquire) + self.moderation.changes()
+        let lifted = self.budgets.retries().refetch.lifted_count();
+        self.changes.load(Ordering::Acquire) + self.moderation.changes() + lifted
     }
 
     /// Starts the worker threads, one per core.

@@ -209,6 +209,9 @@ pub trait TopicStore: Send + Sync + 'static {
         removed: Vec<(PeerId, u64)>,
     ) -> BoxFuture<'_, Result<u64, StoreError>>;
 
+    /// The number of the last entry of the [journal](crate::refetch) for a private topic's mail; 0 if there is none.
+    fn last_refetch(&self, topic: TopicName) -> BoxFuture<'_, Result<u64, StoreError>>;
+
     /// Loads all topics, in the order in which they were joined.
     fn load(&self) -> BoxFuture<'_, Result<Vec<SavedTopic>, StoreError>>;
 

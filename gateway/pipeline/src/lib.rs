@@ -71,6 +71,7 @@ mod policy;
 mod private_topics;
 pub mod problems;
 mod recent_ephemeral;
+pub mod refetch;
 pub mod refusals;
 mod remark;
 mod reply;

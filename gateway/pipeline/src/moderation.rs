@@ -12,7 +12,6 @@ use std::{
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, Reason, embedded, kinds};
-use tokio::sync::watch;
 
 use super::{PeerId, Rights, StoreError, rights::Ban};
 
@@ -213,11 +212,6 @@ impl Moderation {
         self.changes.load(Ordering::Acquire) + self.rights.snapshot().ban_changes()
     }
 
-    /// Changes when a ban may have been lifted. [`crate::UpstreamStore::lifted_bans`] then has it.
-    pub fn lifted(&self) -> watch::Receiver<()> {
-        self.rights.lifted_bans().subscribe()
-    }
-
     /// Why the event is refused whatever its origin, or `None`. Requests to vanish are accepted even from
     /// banned authors, because they remove more from the store than they add (NIP-62).
     pub fn refusal(&self, event: &Event) -> Option<Reason> {
@@ -281,7 +275,7 @@ impl Moderation {
         for (list, item, text) in &change.put {
             rules.put(*list, item, text)?;
         }
-        let lifts_ban = change.take.iter().any(|(list, _)| *list == RuleList::BannedEvents);
+
         // Apply the new rules before saving. Otherwise events that the old rules still refuse could be
         // recorded as banned after the store has deleted the records of a lifted ban.
         let before = self.rules.swap(Arc::new(rules));
@@ -292,9 +286,6 @@ impl Moderation {
             self.rules.store(before);
             self.changes.fetch_add(1, Ordering::AcqRel);
             return Err(error.into());
-        }
-        if lifts_ban {
-            self.rights.lifted_bans().send_replace(());
         }
         Ok(())
     }

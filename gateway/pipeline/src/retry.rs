@@ -17,7 +17,7 @@ use nostr_gateway_protocol::{Filter, Prefix, PublicKey, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 
-use crate::{DiscardReason, updates::prefix};
+use crate::{DiscardReason, refetch::Refetch, updates::prefix};
 
 /// The limit on pending requests. Further ones are dropped, and their events are retried when their backoff ends.
 const MAX_REQUESTS: usize = 64;
@@ -79,6 +79,7 @@ pub enum StreamRetry {
 
 #[derive(Debug)]
 pub struct Retries {
+    pub refetch: Refetch,
     requests: Mutex<Vec<RetryRequest>>,
     released: broadcast::Sender<Arc<Released>>,
     generation: AtomicU64,
@@ -91,6 +92,7 @@ impl Default for Retries {
     fn default() -> Self {
         let released = broadcast::Sender::new(MAX_RELEASES);
         Self {
+            refetch: Refetch::default(),
             requests: Mutex::default(),
             released,
             generation: AtomicU64::default(),

@@ -477,6 +477,14 @@ pub struct Span {
     pub until: u64,
 }
 
+impl Span {
+    /// The shortest span that contains both.
+    #[must_use]
+    pub fn including(self, other: Self) -> Self {
+        Self { from: self.from.min(other.from), until: self.until.max(other.until) }
+    }
+}
+
 /// The ids of a span.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicIds {

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, PublicKey};
 
-use super::{Span, StoreError};
+use super::{
+    Span, StoreError,
+    refetch::{Entry, Source},
+};
 
 /// Limit on saved cursors of backfills, over all streams. A timeline has eight or more for each relay.
 pub const MAX_CURSORS: usize = 131_072;
@@ -42,11 +45,24 @@ pub struct SavedLimit {
     pub expires_at: u64,
 }
 
-/// A ban that has ended. What it has removed or refused can be fetched again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LiftedBan {
-    Author(PublicKey),
-    Event(EventId),
+/// The settings of a stream on which its saved progress depends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reading {
+    /// Fingerprints of its filter, and of where it stores its events.
+    pub filter: u64,
+    pub destination: u64,
+    /// `None` if the filter names none.
+    pub authors: Option<Vec<PublicKey>>,
+    pub drops_hidden: bool,
+}
+
+/// What a stream has read with all its filters so far. It still fetches the deletions of those events.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EarlierReading {
+    /// Sorted; `None` for all authors.
+    pub authors: Option<Vec<PublicKey>>,
+    /// When it last saved progress with its previous filter, in Unix seconds.
+    pub read_at: Option<u64>,
 }
 
 /// Persists the state of streams. Every change is a separate commit, so do not call it for each event.
@@ -66,13 +82,12 @@ pub trait UpstreamStore: Send + Sync + 'static {
         complete: Vec<Span>,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
-    /// Records where a stream stores its events. If that has changed, its covered spans are deleted, because the new
-    /// destination lacks their events.
-    fn set_destination(
+    /// Records the settings of a stream that starts. If its destination has changed, its covered spans are deleted.
+    fn record_reading(
         &self,
         stream: Arc<str>,
-        fingerprint: u64,
-    ) -> BoxFuture<'_, Result<(), StoreError>>;
+        reading: Reading,
+    ) -> BoxFuture<'_, Result<EarlierReading, StoreError>>;
 
     /// Records answers of a relay, for `nostr-gateway where`.
     fn save_receipts(
@@ -99,8 +114,12 @@ pub trait UpstreamStore: Send + Sync + 'static {
         bytes: u64,
     ) -> BoxFuture<'_, Result<u64, StoreError>>;
 
-    /// Loads the latest lifted bans after the one with this number, each with its own, oldest first.
-    fn lifted_bans(&self, after: u64) -> BoxFuture<'_, Result<Vec<(u64, LiftedBan)>, StoreError>>;
+    /// Loads the entries of the journal for a source after this number, oldest first.
+    fn refetch_entries(
+        &self,
+        source: Source,
+        after: u64,
+    ) -> BoxFuture<'_, Result<Vec<Entry>, StoreError>>;
 
     /// Loads the events of a relay that wait for jobs.
     fn waiting_events(&self, of: StreamRelay) -> BoxFuture<'_, Result<Vec<Event>, StoreError>>;

@@ -296,8 +296,7 @@ impl RulesFingerprint {
         let mut hash = DefaultHasher::new();
         // A new version may decide differently.
         let version = env!("CARGO_PKG_VERSION");
-        let settings = (version, limits_fingerprint(config));
-        format!("{settings:?}").hash(&mut hash);
+        (version, limits_text(config)).hash(&mut hash);
         let (plugins, _) = plugins::dir(&config.plugins, data_dir.path());
         let grants = data_dir.path().join(plugins::package::grants::FILE_NAME);
         Self { settings: hash.finish(), plugins, grants, chain: Arc::downgrade(chain), store }
@@ -330,13 +329,10 @@ fn used_lists_updater(
     }
 }
 
-/// Changes with the settings by which events are refused or removed.
-fn limits_fingerprint(config: &Config) -> u64 {
-    let limits =
-        (&config.retention, config.storage.max_bytes, &config.budget, &config.topic_budget);
-    let mut hash = DefaultHasher::new();
-    format!("{:?} {limits:?}", config.limits).hash(&mut hash);
-    hash.finish()
+/// The values of the settings by which events are refused or removed.
+fn limits_text(config: &Config) -> String {
+    let Config { limits, retention, storage, budget, topic_budget, .. } = config;
+    serde_json::json!([limits, retention, storage.max_bytes, budget, topic_budget]).to_string()
 }
 
 /// Starts to apply plugins and limits to the stored events. Returns what to call when the plugins change; it gets
@@ -359,8 +355,7 @@ async fn apply_rules(
     let hidden = store.clone();
     let started = tasks::blocking(move || chain.start_hiding(hidden)).await;
     started.flatten().context("cannot start the plugins")?;
-    let saved = store.set_limits_fingerprint(limits_fingerprint(config)).await;
-    saved.context("cannot save the fingerprint of the limits")?;
+    store.set_limits(limits_text(config)).await.context("cannot save the limits")?;
     // Only now, because plugins name known authors, and a change of these costs a scan.
     store.start_maintenance(&config.retention)?;
 

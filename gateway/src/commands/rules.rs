@@ -214,14 +214,6 @@ impl Command for Ban {
     }
 }
 
-/// A running mailbox notices by itself that a ban has ended.
-async fn fetch_mail_again(gateway: &Context) -> Result<(), CommandError> {
-    if gateway.running.is_none() {
-        gateway.store.forget_mail_receipts().await?;
-    }
-    Ok(())
-}
-
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Unban(pub Rule);
 
@@ -242,7 +234,6 @@ impl Command for Unban {
         let is_banned = target.is_banned(&moderator.moderation);
         if is_banned {
             moderator.unban(gateway.actor, target).await?;
-            fetch_mail_again(gateway).await?;
         }
 
         // A restore may have ended the ban, and still keeps its events from relays.
@@ -285,9 +276,6 @@ impl Command for Allow {
         let was_allowed = target.is_allowed(&moderator.moderation);
 
         moderator.allow(gateway.actor, target, reason).await?;
-        if was_banned {
-            fetch_mail_again(gateway).await?;
-        }
         Ok(Changed { was_banned: Some(was_banned), ..Changed::new(gateway, target, was_allowed) })
     }
 

@@ -54,6 +54,8 @@ pub struct GatewayStatus {
     #[serde(rename = "trouble")]
     pub outage: Option<String>,
     pub problems: Vec<Problem>,
+    /// The gateway has just started, and does not know all its problems yet.
+    pub is_checking: bool,
     data_dir: String,
     pub relay: String,
     pub relay_url: String,
@@ -129,6 +131,7 @@ impl Command for Status {
         Ok(GatewayStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
+            is_checking: running.problems.is_checking().await,
             uptime_s: running.started.elapsed().as_secs(),
             outage: running.problems.outage().map(|outage| outage.to_string()),
             data_dir: gateway.data_dir.display().to_string(),

@@ -7,10 +7,15 @@ use std::{
 
 use tokio::time::Instant;
 
+use super::saved::SavedProblem;
 use crate::pipeline::problems::{Problem, ProblemCode, Severity};
 
 /// Without an iroh relay to go by, one dead relay is more likely than a dead network.
 const MIN_UNREACHABLE_RELAYS: usize = 2;
+/// A problem from before a restart has ended if no part reports it within this time.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(120);
+/// Most return this soon.
+const USUAL_RETURN: Duration = Duration::from_secs(15);
 
 /// What the gateway's connections to servers say about the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,19 +34,40 @@ pub(super) struct ProblemList {
     onsets: Onsets,
     entries: Vec<Problem>,
     updated_at: Option<Instant>,
+    /// Those from before the restart that no part has reported again, and the time of the restart.
+    earlier: Vec<SavedProblem>,
+    restarted_at: Option<Instant>,
+    /// A serious problem is reported, but has not lasted long enough to be listed.
+    has_new_serious: bool,
 }
 
 type Onsets = BTreeMap<(ProblemCode, String), Onset>;
 
 #[derive(Clone, Copy)]
 struct Onset {
-    /// For the delay. Unlike the clock, it does not jump.
-    noticed_at: Instant,
+    /// For the delay. Unlike the clock, it does not jump. `None` if it was listed before the restart.
+    noticed_at: Option<Instant>,
     /// Unix seconds.
     since: u64,
 }
 
 impl ProblemList {
+    pub fn after_restart(earlier: Vec<SavedProblem>, now: Instant) -> Self {
+        Self { earlier, restarted_at: Some(now), ..Self::default() }
+    }
+
+    /// What the next start must know.
+    pub fn to_saved(&self) -> Vec<SavedProblem> {
+        self.entries.iter().map(SavedProblem::from).chain(self.earlier.iter().cloned()).collect()
+    }
+
+    /// Whether a serious problem is likely to be listed soon.
+    pub fn may_become_serious(&self, now: Instant) -> bool {
+        let is_early = self.restarted_at.is_some_and(|at| now - at < USUAL_RETURN);
+        self.has_new_serious
+            || is_early && self.earlier.iter().any(|one| one.severity == Severity::Serious)
+    }
+
     pub fn entries(&self) -> &[Problem] {
         &self.entries
     }
@@ -57,11 +83,18 @@ impl ProblemList {
         now: Instant,
         unix_now: u64,
     ) {
-        let previous = std::mem::take(&mut self.onsets);
+        if self.restarted_at.is_some_and(|at| now - at >= RETURN_TIMEOUT) {
+            self.earlier.clear();
+        }
+        let mut previous = std::mem::take(&mut self.onsets);
+        for SavedProblem { code, subject, since, .. } in &self.earlier {
+            previous.insert((*code, subject.clone()), Onset { noticed_at: None, since: *since });
+        }
+
         let has_lasted = |problem: &Problem| {
-            let onset = previous.get(&key(problem));
-            let lasted = onset.map_or(Duration::ZERO, |onset| now - onset.noticed_at);
-            lasted.as_secs() >= problem.code.delay_s()
+            let noticed_at =
+                previous.get(&key(problem)).map_or(Some(now), |onset| onset.noticed_at);
+            noticed_at.is_none_or(|at| (now - at).as_secs() >= problem.code.delay_s())
         };
         // The list must not look better for a moment because its entries are being merged.
         let mut replaces_entries = false;
@@ -72,8 +105,9 @@ impl ProblemList {
         }
         let was_offline = self.entries.iter().any(|entry| entry.code == ProblemCode::Offline);
         self.entries.clear();
+        self.has_new_serious = false;
         for mut problem in reported {
-            let first = Onset { noticed_at: now, since: unix_now };
+            let first = Onset { noticed_at: Some(now), since: unix_now };
             let mut onset = previous.get(&key(&problem)).copied().unwrap_or(first);
             onset.since = onset.since.min(problem.since).min(unix_now);
             problem.since = onset.since;
@@ -83,8 +117,11 @@ impl ProblemList {
                 problem.code == ProblemCode::Offline && (replaces_entries || was_offline);
             if is_new && (is_urgent || has_lasted(&problem)) {
                 self.entries.push(problem);
+            } else if is_new {
+                self.has_new_serious |= problem.is_serious();
             }
         }
+        self.earlier.retain(|one| !self.onsets.contains_key(&(one.code, one.subject.clone())));
         self.entries.sort_by_key(|problem| (problem.severity, key(problem)));
         self.updated_at = Some(now);
     }

@@ -6,10 +6,11 @@
 pub mod clock;
 mod list;
 mod lists;
+mod saved;
 mod secrets;
 mod settings;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tokio::{sync::Mutex, time::Instant};
@@ -28,9 +29,12 @@ use crate::{
     relay::HealthCheck,
 };
 use list::ProblemList;
+use saved::ProblemFile;
 
 /// The parts are also asked when no one looks, so that a problem has its true start.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The first check ends after this time at the latest. A relay may take 15 seconds to fail, and is listed 20 later.
+const MAX_FIRST_CHECK: Duration = Duration::from_secs(40);
 /// Anyone can request a health check, so such requests share a list for this long.
 const MAX_PUBLIC_AGE: Duration = Duration::from_secs(1);
 /// Even a code would tell visitors that there are private topics, owners or plugins.
@@ -42,14 +46,31 @@ pub struct Problems {
     internet: Box<dyn Fn() -> Internet + Send + Sync>,
     /// Locked while the parts are asked, so that an older report never replaces a newer one.
     list: Mutex<ProblemList>,
+    file: Mutex<ProblemFile>,
+    started_at: Instant,
 }
 
 impl Problems {
     pub fn new(
+        data_dir: &Path,
         sources: Vec<Arc<dyn ProblemSource>>,
         internet: impl Fn() -> Internet + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Arc::new(Self { sources, internet: Box::new(internet), list: Mutex::default() })
+        let (file, started_at) = (ProblemFile::read(data_dir), Instant::now());
+        Arc::new(Self {
+            sources,
+            internet: Box::new(internet),
+            list: Mutex::new(ProblemList::after_restart(file.content().to_vec(), started_at)),
+            file: Mutex::new(file),
+            started_at,
+        })
+    }
+
+    /// Whether the gateway has just started, and a serious problem may still be missing from the last list.
+    pub async fn is_checking(&self) -> bool {
+        self.started_at.elapsed() < MAX_FIRST_CHECK
+            && (self.sources.iter().any(|source| source.is_checking())
+                || self.list.lock().await.may_become_serious(Instant::now()))
     }
 
     /// The problem that keeps the whole gateway from working. Does not block.
@@ -67,6 +88,7 @@ impl Problems {
         if list.updated_at().is_none_or(|at| at.elapsed() >= max_age) {
             let reported = self.ask_sources().await;
             list.update(reported, (self.internet)(), Instant::now(), unix_now());
+            self.file.lock().await.save(list.to_saved()).await;
         }
         list.entries().to_vec()
     }

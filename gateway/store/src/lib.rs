@@ -63,6 +63,7 @@ mod problems;
 mod query;
 mod read;
 mod readable_log;
+mod refetch;
 pub mod refusals;
 mod removed_private;
 pub mod repair;

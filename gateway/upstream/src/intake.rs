@@ -12,15 +12,16 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
-    Candidate, Ingest, Origin, Outcome, PrivateTopics, Target,
+    Candidate, EventReader, Ingest, Origin, Outcome, PrivateTopics, StreamRelay, Target,
     budget::{self, Class, Pool},
     metrics::Metrics,
     moderation::Moderation,
     origin::relay_name,
+    refetch::{Refetch, Rule, Source},
     refusals::Cause,
 };
 use nostr_gateway_protocol::{
-    Event, EventId, PublicKey, TopicName, compute_id, context::has_context, kinds,
+    Event, EventId, PublicKey, TopicName, compute_id, context::has_context, kinds, references,
 };
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
@@ -71,6 +72,10 @@ impl Intake {
 
     pub(super) fn moderation(&self) -> &Arc<Moderation> {
         self.ingest.moderation()
+    }
+
+    pub(super) fn refetch(&self) -> &Refetch {
+        &self.ingest.budgets().retries().refetch
     }
 }
 
@@ -153,6 +158,7 @@ impl ForgedEventCounter {
 /// A relay as a source of events, and where they go.
 pub(super) struct IntakeSource {
     pub intake: Intake,
+    pub reader: Arc<dyn EventReader>,
     pub stream: Arc<str>,
     pub url: Arc<str>,
     pub topics: Vec<TopicName>,
@@ -348,7 +354,7 @@ impl IntakeSource {
         !self.topics.iter().any(|topic| self.private.contains(topic))
     }
 
-    /// The disk budgets of known authors and strangers together.
+    /// The disk budgets of known authors and strangers together. Up to 0.4.0, the progress of context was saved by it.
     pub fn budget_bytes(&self) -> u64 {
         let limits = self.intake.ingest.budgets().limits();
         [Pool::Known, Pool::Strangers]
@@ -361,13 +367,26 @@ impl IntakeSource {
         self.intake.ingest.budgets().class_of(author)
     }
 
+    /// Whether a deletion request names a stored event of its author. If the store fails, it counts as doing so.
+    async fn has_target(&self, request: &Event) -> bool {
+        let targets = self.reader.referenced(references::of(request)).await;
+        targets.map_or(true, |targets| targets.all().any(|event| event.author == request.pubkey))
+    }
+
+    /// Notes the time of an event that a rule has refused, so that it is fetched again when the rule is lifted.
+    fn record_refusal(&self, rule: Rule, created_at: u64, is_context: bool) {
+        let relay = StreamRelay { stream: self.stream.clone(), url: self.url.clone() };
+        let source = if is_context { Source::Context(relay) } else { Source::Events(relay) };
+        self.intake.refetch().record_refusal(source, rule, created_at);
+    }
+
     async fn submit(&self, event: Event, is_context: bool) -> IntakeResult {
         let demands = |test: fn(&RelayQuery, &Event) -> bool| {
             self.demand.as_ref().is_none_or(|demand| test(&demand.borrow(), &event))
         };
-        if let Some(context) = self.context.as_ref().filter(|_| event.kind == kinds::DELETION)
+        if event.kind == kinds::DELETION
             && !demands(RelayQuery::accepts)
-            && !context.has_target(&event).await
+            && !self.has_target(&event).await
         {
             return IntakeResult::Done;
         }
@@ -424,6 +443,14 @@ impl IntakeSource {
         }
         self.taken.count(&outcome);
         (self.observer)(&outcome);
+
+        if let Some(rule) = Rule::of_outcome(&outcome).filter(|_| self.demand.is_some()) {
+            self.record_refusal(rule, created_at, is_context && !is_own);
+            // The rule may have been lifted before this was recorded.
+            if rules != self.rules_version() {
+                return IntakeResult::Failed(created_at);
+            }
+        }
         if can_skip_repeat(&outcome, is_hidden || remark.is_some() && !is_copy, is_early) {
             self.refusals.insert(rules, &self.url, &id);
         }

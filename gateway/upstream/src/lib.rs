@@ -31,6 +31,7 @@ mod key;
 mod mail;
 pub mod one_time_sync;
 mod problems;
+mod progress;
 mod publish;
 mod quota;
 mod refused_events;
@@ -51,6 +52,7 @@ pub use follow::{Exception, FollowStatus};
 pub use intake::Intake;
 pub use key::load_or_create as own_key;
 pub use mail::MailConnector;
+pub use progress::FetchProgress;
 pub use publish::{
     OwedEntry, OwedPages, PublishState, RelayAccount, SavedStreams, outcomes as publish_outcomes,
 };

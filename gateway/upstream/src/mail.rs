@@ -16,8 +16,8 @@ use crate::{
     RelayClientOptions, Relays,
     follow::{AddressRefusal, AddressRules},
     relays::{
-        AUTH_DISABLED, Access, Answer, Connection, Delay, Priority, Purpose, RelayClientError,
-        Reply, SendResult, Subscription,
+        AUTH_DISABLED, Access, Answer, Cause, Connection, Delay, Priority, Purpose,
+        RelayClientError, Reply, SendResult, Subscription,
     },
 };
 
@@ -86,15 +86,22 @@ impl MailConnection for Connection {
     fn fetch<'a>(&'a self, filter: &'a Filter) -> BoxFuture<'a, Result<Vec<Event>, RelayError>> {
         Box::pin(async move {
             let mut events = Vec::new();
-            let pages = pages(filter, self.limits().events);
-            let fetch = Connection::fetch(self, &pages, Priority::Owner).for_each(|event| {
-                if event.json().len() <= MAX_SLOT_EVENT_BYTES {
-                    events.push(event);
+            let mut filter = filter.clone();
+            loop {
+                let pages = pages(&filter, self.limits().events);
+                let fetch = Connection::fetch(self, &pages, Priority::Owner).for_each(|event| {
+                    if event.json().len() <= MAX_SLOT_EVENT_BYTES {
+                        events.push(event);
+                    }
+                });
+                match fetch.await.map_err(|error| unreachable(&error))? {
+                    Answer::Complete { .. } => return Ok(events),
+                    // A letter may be longer than the relay's read budget.
+                    Answer::Partial(Cause::Cut) if remove_slots(&mut filter, &events) => {}
+                    Answer::Partial(cause) | Answer::Refused(cause) => {
+                        return Err(refused(&cause.to_string()));
+                    }
                 }
-            });
-            match fetch.await.map_err(|error| unreachable(&error))? {
-                Answer::Complete { .. } => Ok(events),
-                Answer::Partial(cause) | Answer::Refused(cause) => Err(refused(&cause.to_string())),
             }
         })
     }
@@ -149,4 +156,12 @@ fn pages(filter: &Filter, max_events: Option<u64>) -> Vec<Filter> {
     let page =
         |slots: &[String]| Filter { tags: vec![(*letter, slots.to_vec())], ..filter.clone() };
     slots.chunks(size.max(1)).map(page).collect()
+}
+
+/// Takes the slots of these events out of a filter. Returns whether it had any of them.
+fn remove_slots(filter: &mut Filter, events: &[Event]) -> bool {
+    let [(_, slots)] = filter.tags.as_mut_slice() else { return false };
+    let count = slots.len();
+    slots.retain(|slot| events.iter().all(|event| event.identifier() != Some(slot)));
+    slots.len() < count
 }

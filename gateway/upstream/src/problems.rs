@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
-    StoreError,
+    StoreError, StreamRelay,
     problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, argument},
     sending::{DropCause, DropState, DropSummary},
 };
@@ -15,7 +15,7 @@ use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
 
 use crate::{
     ConfiguredRelayStatus, PublishState, RelayState, Relays, StreamReport, StreamState, Streams,
-    UpstreamConfig, publish::PublishStatus,
+    UpstreamConfig, backfill::accept_crowded, publish::PublishStatus,
 };
 
 /// A rate limit or a burst delays events for minutes, and that is no fault.
@@ -25,6 +25,23 @@ const MIN_REFUSED_EVENTS: u64 = 3;
 const MAX_REASONS: usize = 3;
 
 impl ProblemSource for Streams {
+    fn is_checking(&self) -> bool {
+        // Its first requests show whether it serves the stream.
+        let is_new = |ConfiguredRelayStatus { down, .. }: &ConfiguredRelayStatus| {
+            let has_shown_nothing = down.state == RelayState::CatchingUp && down.received == 0;
+            (down.state == RelayState::Connecting || has_shown_nothing) && down.obstacle().is_none()
+        };
+        let is_starting = |report: &StreamReport| match &report.status.relays[..] {
+            [] => report.status.trouble.is_none(),
+            // One working relay is enough for a stream that follows keys.
+            relays if report.status.follow.is_some() => relays.iter().all(is_new),
+            relays => relays.iter().any(is_new),
+        };
+        self.all()
+            .iter()
+            .any(|(_, report)| report.state == StreamState::Running && is_starting(report))
+    }
+
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
         async {
             // Only of the relays that the streams still have.
@@ -55,12 +72,18 @@ impl ProblemSource for Streams {
                 (ProblemCode::StreamUnsent, _) => DropCause::Failed,
                 (ProblemCode::RelayLostEvents, _) => DropCause::Lost,
                 (ProblemCode::StreamIncomplete, Resolution::Dismiss) => {
-                    for relay in self
-                        .show(&problem.subject)
-                        .iter()
-                        .flat_map(|(_, report)| &report.status.relays)
+                    let shown = self.show(&problem.subject);
+                    for ConfiguredRelayStatus { down, .. } in
+                        shown.iter().flat_map(|(_, report)| &report.status.relays)
                     {
-                        self.synced(&relay.down.url, 0);
+                        if let Some(second) = down.catch_up.crowded_at {
+                            let relay = StreamRelay {
+                                stream: problem.subject.as_str().into(),
+                                url: down.url.as_str().into(),
+                            };
+                            accept_crowded(self.store(), relay, second).await?;
+                        }
+                        self.synced(&down.url, 0);
                     }
                     return Ok(true);
                 }
@@ -179,6 +202,9 @@ impl ConfiguredRelayStatus {
         if self.down.state == RelayState::Refusing {
             return Some(self.down.error.as_deref().unwrap_or("no answer"));
         }
+        if self.down.catch_up.is_locked_out && self.down.connected_since.is_some() {
+            return self.down.catch_up.gap.as_deref();
+        }
         let up = self.up.as_ref()?;
         if up.state == PublishState::Paused {
             return Some(up.reason.as_deref().unwrap_or("no answer"));
@@ -192,7 +218,9 @@ impl ConfiguredRelayStatus {
         let has_few = |up: &PublishStatus| {
             up.state == PublishState::Paused && up.sent > 0 && up.waiting < MIN_REFUSED_EVENTS
         };
-        self.down.state != RelayState::Refusing && self.up.as_ref().is_some_and(has_few)
+        self.down.state != RelayState::Refusing
+            && !self.down.catch_up.is_locked_out
+            && self.up.as_ref().is_some_and(has_few)
     }
 }
 
@@ -239,7 +267,9 @@ fn refused(report: &StreamReport) -> Option<Problem> {
 /// What a working relay leaves out now.
 fn gap(relay: &ConfiguredRelayStatus) -> Option<&str> {
     let down = &relay.down;
-    if !matches!(down.state, RelayState::Live | RelayState::CatchingUp) {
+    if !matches!(down.state, RelayState::Live | RelayState::CatchingUp)
+        || down.catch_up.is_locked_out
+    {
         return None;
     }
     let context = down.context.as_ref().filter(|context| !context.complete);

@@ -2,18 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_pipeline::{owners::MAX_FRESH_AGE_S, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{
+    owners::MAX_FRESH_AGE_S,
+    upstream_store::{EarlierReading, QueryPartId, Reading},
+};
 use nostr_gateway_protocol::{Event, Filter, PublicKey, TopicName, context, kinds, stream_filter};
 use nostr_gateway_sys::clock::unix_now;
 use sha2::{Digest, Sha256};
 
-use super::config::{History, UpstreamConfig};
+use super::{
+    backfill::LOOK_BACK_S,
+    config::{History, UpstreamConfig},
+};
 
-/// How far back deletion and vanish requests are fetched if the filter names no authors: a public relay has
+/// How far back deletion and vanish requests are fetched at first if the filter names no authors: a public relay has
 /// very many. What older requests deleted is no longer on that relay.
-const DELETION_LOOKBACK_S: u64 = 30 * 86_400;
+pub(crate) const DELETION_LOOKBACK_S: u64 = 30 * 86_400;
 /// Makes the cursor of these requests differ from that of the query they belong to.
 const OF_REQUESTS: QueryPartId = 0x7265_7175_6573_7473;
+
+/// Makes the cursor of a stream that authenticates differ from that of one that does not.
+const AUTHENTICATED: QueryPartId = 0x6175_7468;
 
 /// All queries to one relay of a stream. They can change at any time, without a new connection.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -58,12 +67,56 @@ impl QueryPart {
         std::iter::once(events).chain(requests).collect()
     }
 
+    /// The queries of a stream with configured relays. They include the requests that affect what it has read earlier.
+    pub fn of_stream(config: &UpstreamConfig, earlier: Option<&EarlierReading>) -> Vec<Self> {
+        let (filter, history) = (&config.filter, config.history_down());
+        // A relay may have hidden its history from a stream without `auth`.
+        let key = if config.auth && history != History::None { AUTHENTICATED } else { 0 };
+        let mut queries = Self::with_requests(filter, history, fingerprint(filter) ^ key);
+        let Some(earlier) = earlier else { return queries };
+
+        // The authors whose requests these queries do not select; `None` for all.
+        let selected = filter.authors.as_deref().or(filter.ids.as_ref().map(|_| &[][..]));
+        let others = selected.map(|selected| {
+            let is_other = |author: &PublicKey| selected.binary_search(author).is_err();
+            earlier.authors.as_ref().map(|all| Vec::from_iter(all.iter().copied().filter(is_other)))
+        });
+        if let Some(authors) =
+            others.filter(|authors| authors.as_ref().is_none_or(|all| !all.is_empty()))
+        {
+            let kinds = Some(vec![kinds::DELETION, kinds::VANISH]);
+            let requests = Filter { kinds, authors, ..Filter::default() };
+            queries.push(Self {
+                part: fingerprint(&requests) ^ key ^ OF_REQUESTS,
+                filter: requests,
+                concerning: Some(filter.clone()),
+                history: History::Seconds(DELETION_LOOKBACK_S),
+            });
+        }
+
+        // Their cursors have begun with the present filter, but requests are missing since the previous one was last read.
+        if let Some(read_at) = earlier.read_at {
+            let (now, since) = (unix_now(), read_at.saturating_sub(LOOK_BACK_S));
+            for query in queries.iter_mut().filter(|query| query.concerning.is_some()) {
+                if query.history == History::None || query.history.since(now) > since {
+                    query.history = History::Seconds(now.saturating_sub(since));
+                }
+            }
+        }
+        queries
+    }
+
     /// Whether its events can have context.
     pub fn has_posts(&self) -> bool {
         self.filter
             .kinds
             .as_ref()
             .is_none_or(|kinds| kinds.iter().any(|kind| context::has_context(*kind)))
+    }
+
+    /// Whether it is one of the queries among which many followed authors are divided.
+    pub fn has_posts_of_group(&self) -> bool {
+        self.has_posts() && self.filter.authors.as_ref().is_some_and(|authors| authors.len() > 1)
     }
 
     /// Whether it selects the reports or mute lists of certain authors. Retention spares those of moderators.
@@ -86,8 +139,14 @@ impl QueryPart {
         self.filter.authors.as_ref().is_some_and(|authors| authors.binary_search(author).is_ok())
     }
 
-    /// Whether to accept an event that was received for this query.
-    pub fn accepts(&self, event: &Event) -> bool {
+    /// Whether to submit an event that was received for this query. A deletion that it does not [accept](Self::accepts)
+    /// still counts if its target is stored, because an earlier filter may have brought that.
+    pub fn takes(&self, event: &Event) -> bool {
+        self.accepts(event) || kinds::is_request(event.kind) && self.filter.matches(event)
+    }
+
+    /// Whether the event belongs to this query.
+    fn accepts(&self, event: &Event) -> bool {
         self.filter.matches(event)
             && self
                 .concerning
@@ -132,10 +191,18 @@ pub(super) fn fingerprint(filter: &Filter) -> QueryPartId {
     hash(&serde_json::to_string(&filter).unwrap_or_default())
 }
 
-/// Identifies where a stream stores its events, across restarts and versions.
-pub(super) fn destination_fingerprint(config: &UpstreamConfig) -> u64 {
+/// The settings on which a stream's progress depends. Their fingerprints are the same across restarts and versions.
+pub(super) fn reading(config: &UpstreamConfig) -> Reading {
     let topics = BTreeSet::from_iter(config.topics.iter().map(TopicName::as_str));
-    hash(&serde_json::json!([topics, config.local]).to_string())
+    let Filter { authors, ids, .. } = &config.filter;
+    // These select the requests of no further authors.
+    let is_narrow = ids.is_some() || !config.follow.is_empty();
+    Reading {
+        filter: fingerprint(&config.filter),
+        destination: hash(&serde_json::json!([topics, config.local]).to_string()),
+        authors: authors.clone().or(is_narrow.then(Vec::new)),
+        drops_hidden: config.drop_hidden,
+    }
 }
 
 fn hash(text: &str) -> u64 {

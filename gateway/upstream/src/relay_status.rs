@@ -17,7 +17,7 @@ use super::{
     intake::IntakeStats,
     relays::{Connection, RelayClientStats},
 };
-use crate::context::ContextStatus;
+use crate::{context::ContextStatus, progress::Stage};
 
 /// The newest seconds of which the relay returns only part of the events. Each is logged once.
 const MAX_INCOMPLETE_SECONDS: usize = 10;
@@ -68,6 +68,11 @@ pub struct CatchUpStatus {
     /// Why events are missing. Unlike `trouble`, it leaves out what the backfill gets around.
     #[serde(skip)]
     pub gap: Option<String>,
+    /// That is because the relay demands access for all of the stream's events.
+    #[serde(skip)]
+    pub is_locked_out: bool,
+    #[serde(skip)]
+    pub stage: Stage,
 }
 
 /// One relay, for `status`. Times are Unix seconds.
@@ -109,6 +114,16 @@ impl RelayStatus {
     pub fn is_complete(&self) -> bool {
         self.state == RelayState::Live
             && self.context.as_ref().is_none_or(|context| context.complete)
+    }
+
+    /// Its backfill and its context, each `None` if it is done.
+    pub(crate) fn open_stages(&self) -> impl Iterator<Item = Option<Stage>> {
+        let is_read = self.state == RelayState::Live;
+        let context = self
+            .context
+            .iter()
+            .map(move |context| (!is_read || !context.complete).then_some(context.stage));
+        std::iter::once((!is_read).then_some(self.catch_up.stage)).chain(context)
     }
 
     /// What has last gone wrong with it.

@@ -7,6 +7,7 @@ use nostr_gateway_pipeline::{
     UpstreamStore,
     metrics::{Metrics, StreamOutcomeLabels},
     sending::{Moment, SendStore},
+    upstream_store::EarlierReading,
 };
 use nostr_gateway_protocol::{OwnUrls, normal_url};
 use nostr_gateway_sys::tasks::Tasks;
@@ -17,23 +18,23 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    config::{Direction, History, UpstreamConfig},
+    config::{Direction, UpstreamConfig},
     follow::{AddressRules, Follow, FollowStatus, StartFollow, Trust},
     intake::Intake,
     key,
     publish::{PublishStatus, RelayPublisherConfig, SharedUpStatus},
     refused_events::RefusedEvents,
     relay::{StartRelay, UpstreamRelay},
-    relay_query::{QueryPart, RelayQuery, destination_fingerprint, fingerprint},
+    relay_query::{QueryPart, RelayQuery, reading},
     relay_status::RelayStatus,
     relays::{Access, RelayClientOptions, Relays},
 };
-use crate::{SavedStreams, context::StreamContext, quota::DailyQuota};
+use crate::{
+    FetchProgress, SavedStreams, context::StreamContext, progress::Stage, quota::DailyQuota,
+};
 
 /// How often to retry when the database or the secret store fails.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Makes the cursor of a stream that authenticates differ from that of one that does not.
-const AUTHENTICATED: u64 = 0x6175_7468;
 
 /// What all streams share.
 pub struct StreamSetup {
@@ -86,8 +87,7 @@ struct State {
 /// A relay listed in the configuration.
 struct ConfiguredRelay {
     relay: Arc<UpstreamRelay>,
-    /// Keeps the channel open.
-    _demand: watch::Sender<RelayQuery>,
+    demand: watch::Sender<RelayQuery>,
     up: Option<SharedUpStatus>,
 }
 
@@ -113,6 +113,8 @@ pub struct StreamStatus {
     pub relays: Vec<ConfiguredRelayStatus>,
     /// Late events may be missing, because `rates.look_back_bytes_per_day` is reached.
     pub look_back_limited: bool,
+    /// `None` while nothing that was missed is being fetched.
+    pub progress: Option<FetchProgress>,
     /// `None` if the relays are configured.
     pub follow: Option<FollowStatus>,
 }
@@ -147,6 +149,19 @@ impl StreamStatus {
             || self.relays.iter().any(|relay| is_busy(&relay.down))
     }
 
+    /// Relays with a problem do not count, because no one knows when that ends.
+    fn estimate(&self) -> FetchProgress {
+        let relays = self.relays.iter().map(|relay| &relay.down);
+        let working = relays.filter(|relay| relay.is_complete() || relay.obstacle().is_none());
+        let mut stages = Vec::from_iter(working.flat_map(RelayStatus::open_stages));
+
+        let visits = self.follow.as_ref().map(|follow| follow.visits).unwrap_or_default();
+        stages.extend((0..visits.relays).map(|n| (n < visits.pending).then(Stage::default)));
+
+        let open = Vec::from_iter(stages.iter().copied().flatten());
+        FetchProgress::of(&open, stages.len() - open.len())
+    }
+
     fn of(config: &UpstreamConfig, state: &State, follow: Option<&Follow>) -> Self {
         let mut relays: Vec<ConfiguredRelayStatus> =
             state.relays.iter().map(ConfiguredRelay::status).collect();
@@ -177,6 +192,7 @@ impl StreamStatus {
             lag_s: max(|up| up.lag_s),
             relays,
             look_back_limited: false,
+            progress: None,
             follow: follow.map(Follow::status),
         }
     }
@@ -206,7 +222,12 @@ impl Stream {
 
     pub fn status(&self) -> StreamStatus {
         let status = StreamStatus::of(&self.config, &self.state(), self.follow.as_deref());
-        StreamStatus { look_back_limited: self.look_back_quota.is_used_up(), ..status }
+        let is_fetching = self.config.direction.is_down() && status.is_fetching();
+        StreamStatus {
+            look_back_limited: self.look_back_quota.is_used_up(),
+            progress: is_fetching.then(|| status.estimate()),
+            ..status
+        }
     }
 
     /// Records that a `sync` has fetched everything the relay has since this time.
@@ -262,7 +283,7 @@ impl Stream {
             self.state().relays = relays;
         }
         if self.config.direction.is_down() {
-            self.record_destination().await;
+            self.record_reading().await;
         }
         if let Some(context) = self.context.clone() {
             let token = tasks.token().clone();
@@ -294,13 +315,18 @@ impl Stream {
         self.state().problem = None;
     }
 
-    /// Makes the backfill start over if the stream has other topics than in its last run. After a failure, the next
-    /// run does that.
-    async fn record_destination(&self) {
-        let fingerprint = destination_fingerprint(&self.config);
-        if let Err(error) = self.setup.store.set_destination(self.name().into(), fingerprint).await
-        {
-            tracing::warn!(stream = self.config.name, %error, "cannot save the stream's topics");
+    /// Fits the saved progress and the queries to what has changed since the stream's last run. After a failure, the
+    /// next run does that.
+    async fn record_reading(&self) {
+        match self.setup.store.record_reading(self.name().into(), reading(&self.config)).await {
+            Ok(earlier) => {
+                for relay in &self.state().relays {
+                    relay.demand.send_replace(demand(&self.config, Some(&earlier)));
+                }
+            }
+            Err(error) => {
+                tracing::warn!(stream = self.config.name, %error, "cannot save the stream's settings");
+            }
         }
     }
 
@@ -347,6 +373,7 @@ impl Stream {
             follow_store: setup.follows.clone(),
             store: setup.store.clone(),
             moderation: setup.intake.moderation().clone(),
+            lifted: setup.intake.refetch().lifted(),
             context: self.context.clone(),
             open: Box::new(open),
             tasks: tasks.clone(),
@@ -363,7 +390,7 @@ impl Stream {
         let Self { config, setup, .. } = self;
         // Never `None`: the configuration was checked.
         let url: Arc<str> = normal_url(url)?.into();
-        let (demand, demanded) = watch::channel(demand(config));
+        let (demand, demanded) = watch::channel(demand(config, None));
         let relay = relay(self, url.clone(), demanded, options.clone(), config.context, tasks);
         let up = config.direction.is_up().then(|| {
             let status = SharedUpStatus::default();
@@ -387,7 +414,7 @@ impl Stream {
             tasks.spawn("upstream outbox", up.run(status.clone(), tasks.token().clone()));
             status
         });
-        Some(ConfiguredRelay { relay, _demand: demand, up })
+        Some(ConfiguredRelay { relay, demand, up })
     }
 
     fn state(&self) -> parking_lot::MutexGuard<'_, State> {
@@ -441,14 +468,8 @@ fn relay(
 }
 
 /// The queries to the relays of a stream.
-fn demand(config: &UpstreamConfig) -> RelayQuery {
-    // A relay may have hidden its history from a stream without `auth`.
-    let has_own_cursor = config.auth && config.history_down() != History::None;
-    let part = fingerprint(&config.filter) ^ if has_own_cursor { AUTHENTICATED } else { 0 };
-    let wanted = if config.direction.is_down() {
-        QueryPart::with_requests(&config.filter, config.history_down(), part)
-    } else {
-        Vec::new()
-    };
+fn demand(config: &UpstreamConfig, earlier: Option<&EarlierReading>) -> RelayQuery {
+    let wanted =
+        if config.direction.is_down() { QueryPart::of_stream(config, earlier) } else { Vec::new() };
     RelayQuery { wanted, answered: Vec::new(), events_per_s: config.rates.down_events_per_s }
 }

@@ -308,6 +308,10 @@ impl Streams {
         self.start.setup.saved()
     }
 
+    pub(crate) fn store(&self) -> &dyn UpstreamStore {
+        &*self.start.store
+    }
+
     pub(crate) fn relays(&self) -> &Relays {
         &self.start.setup.relays
     }

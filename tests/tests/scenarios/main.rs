@@ -101,6 +101,7 @@ mod protocol_node;
 mod proxies;
 mod rate_limits;
 mod read_access;
+mod refetch;
 mod refusals;
 mod refusals_end;
 mod relay;

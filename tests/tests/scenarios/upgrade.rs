@@ -19,9 +19,9 @@ use crate::GATEWAY;
 /// format 21 an event that waits for the job of a removed plugin, format 22 a file in `den`, format 23 the
 /// limit of a relay, format 24 a downtime, format 25 an unconfirmed owner, format 26 a relay's latest posts and a
 /// lifted ban, format 27 an event of a stream that a job has refused, format 28 a second claim to the file,
-/// format 29 notes whose tags are only partly in the index, format 30 an expired version, and format 31 an
-/// imported note that is kept back.
-const FORMATS: RangeInclusive<u8> = 12..=31;
+/// format 29 notes whose tags are only partly in the index, format 30 an expired version, format 31 an
+/// imported note that is kept back, and format 32 a journal of what to fetch again.
+const FORMATS: RangeInclusive<u8> = 12..=32;
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const FILE: &str = "/8f259a8c625819118e90e9ed098cf46359c2d7289bf28d19788e9f9939f61ea3";
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
@@ -155,6 +155,27 @@ async fn the_saved_limit_of_a_relay_is_known_before_it_answers() {
     let gateway = builder.start().await;
     let is_known = |stream: &Value| stream["relays"][0]["learned_limits"] == json!({"kinds": 10});
     gateway.wait_for_stream("tight", "the limit is known", REPLY_TIMEOUT, is_known).await;
+}
+
+/// The sample of format 31 has a stream's progress, a lifted ban, and limits that have removed events.
+#[tokio::test]
+#[ignore = "needs python3"]
+async fn saved_progress_is_checked_once_after_the_upgrade() {
+    let query = "import sqlite3, sys\n\
+        store = sqlite3.connect(sys.argv[1])\n\
+        print(*store.execute('SELECT number, source, hex(substr(author, 1, 2)) FROM refetch_journal'))\n\
+        print(*store.execute('SELECT source, rule, since FROM refused_spans'))";
+    let expected =
+        "(1, 'events', '1111') (2, 'events', '') (3, 'context', '')\n('all', 'limit', 0)\n";
+
+    let builder = GatewayBuilder::new(GATEWAY, "upgrade").start_within(Duration::from_secs(120));
+    unpack("format-31.tar.xz", &builder);
+    for start in ["first", "second"] {
+        builder.clone().start().await.interrupt().await;
+        let database = builder.data_dir().join("gateway.db");
+        let saved = Command::new("python3").args(["-c", query]).arg(database).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&saved.stdout), expected, "{start} start");
+    }
 }
 
 #[tokio::test]

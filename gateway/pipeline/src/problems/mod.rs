@@ -140,6 +140,11 @@ pub trait ProblemSource: Send + Sync {
         None
     }
 
+    /// Whether it has yet to find out if something works, as right after the start. Must not block.
+    fn is_checking(&self) -> bool {
+        false
+    }
+
     /// Its other current problems, at most one for each code and subject.
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>>;
 

@@ -56,7 +56,6 @@ struct Shared {
     connections: Mutex<HashMap<u64, Weak<connection::Connection>>>,
     next_connection: AtomicU64,
     changed: watch::Sender<()>,
-    lifted_bans: watch::Sender<()>,
 }
 
 impl Rights {
@@ -73,11 +72,6 @@ impl Rights {
     /// Reports every later change, also of the private topics.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.0.changed.subscribe()
-    }
-
-    /// Changes when the ban of an author or an event has been lifted.
-    pub(crate) fn lifted_bans(&self) -> &watch::Sender<()> {
-        &self.0.lifted_bans
     }
 
     /// Follows a change of the private topics. The caller serializes its calls.

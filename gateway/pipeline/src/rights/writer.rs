@@ -6,9 +6,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_sys::plural::pluralize;
 use tokio::sync::watch;
 
-use super::{
-    Ban, Edit, Right, RightState, Rights, RightsChange, RightsError, RightsStore, SavedRights,
-};
+use super::{Edit, Right, RightState, Rights, RightsChange, RightsError, RightsStore, SavedRights};
 use crate::{
     Budgets, StoreError,
     problems::{Problem, ProblemCode, ProblemSource, Severity},
@@ -131,9 +129,6 @@ impl RightsWriter {
 
         unsaved.clear();
         self.failure.send_replace(None);
-        if edits.iter().any(|edit| matches!(edit, Edit::Unban(Ban::Key(_)))) {
-            self.rights.lifted_bans().send_replace(());
-        }
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use nostr_gateway_protocol::{TopicName, context::PROFILE_KINDS, kinds, stream_filter};
+use nostr_gateway_protocol::{Event, TopicName, context::PROFILE_KINDS, kinds, stream_filter};
 
 use super::{KeptBack, KeptBackCause, Moment, Period, PublishCursor, SendSettings, SharedProgress};
 use crate::{
@@ -220,11 +220,19 @@ impl PublishSelection {
         now: u64,
     ) -> Result<Chosen, Exclusion> {
         let topic = self.topic_for(&settings.topics, entry, now)?;
-        let only_as_context = !stream_filter::belongs_to(&settings.filter, &entry.event);
+        let only_as_context = !stream_filter::belongs_to(&settings.filter, &entry.event)
+            && !self.may_delete_sent(&entry.event);
         if only_as_context && !settings.context {
             return Err(Exclusion::Unmatched);
         }
         Ok(Chosen { topic, only_as_context, objection: None })
+    }
+
+    /// Whether it is a request that may concern what the stream has sent with any of its filters.
+    fn may_delete_sent(&self, event: &Event) -> bool {
+        let mut settings = self.periods.iter().filter_map(|period| period.settings.as_ref());
+        kinds::is_request(event.kind)
+            && settings.any(|settings| stream_filter::belongs_to(&settings.filter, event))
     }
 
     /// Checks that an event may leave, whatever its time and the filter, and returns the topic for which it does.

@@ -41,7 +41,7 @@ impl Startup<'_> {
         all.extend(sources);
         let gossip = gossip.clone();
         let has_iroh_relays = self.config.endpoint.iroh_relays != IrohRelays::Disabled;
-        let problems = Problems::new(all, move || {
+        let problems = Problems::new(self.data_dir, all, move || {
             if relays.is_any_connected() || !gossip.iroh_relays().is_empty() {
                 Internet::Reachable
             } else if has_iroh_relays {

@@ -7,6 +7,7 @@ use crate::{
     commands::{
         Audited, Command, CommandError, Context,
         format::{escaped, fields, joined, plain},
+        upstream::progress_text,
     },
     owners::INBOXES,
     page::Role,
@@ -14,7 +15,7 @@ use crate::{
     plural::pluralize,
     protocol::{PublicKey, TopicName},
     upstream::{
-        ConfiguredRelayStatus, StreamReport, UpstreamConfig,
+        ConfiguredRelayStatus, FetchProgress, StreamReport, UpstreamConfig,
         follow::{INDEX_RELAYS, NamedAuthors, VisitStatus},
     },
 };
@@ -50,6 +51,9 @@ pub struct Timeline {
     pub relays: usize,
     /// Relays that have sent all events, and their context.
     pub complete: usize,
+    /// `None` while nothing that was missed is being fetched.
+    #[serde(default)]
+    progress: Option<FetchProgress>,
     /// Events that were stored since the stream started.
     pub new: u64,
     outbox: bool,
@@ -108,6 +112,7 @@ impl Timeline {
             authors: follow.authors,
             relays: status.relays.len(),
             complete: status.relays.iter().filter(|relay| relay.down.is_complete()).count(),
+            progress: status.progress.filter(|_| state == State::Fetching),
             new: status.new,
             details,
             ..Self::default()
@@ -219,6 +224,7 @@ impl Command for TimelineStatus {
             ("events", format!("{} new since the start", timeline.new)),
             ("outbox", if timeline.outbox { "on" } else { "off" }.to_owned()),
         ];
+        rows.extend(timeline.progress.map(|progress| ("progress", progress_text(progress))));
         if timeline.visits.relays > 0 {
             let VisitStatus { relays, pending, failed } = timeline.visits;
             let relays = pluralize(relays as u64, "more relay", "more relays");

@@ -16,7 +16,7 @@ use serde_json::json;
 pub use add::{UpstreamAdd, UpstreamRemove, UpstreamTry};
 pub use edit::{RecordChange, UpstreamEdit};
 pub use release::{KeptBackList, UpstreamRelease};
-pub(super) use text::table_of;
+pub(super) use text::{progress_text, table_of};
 
 use super::{Audited, Command, CommandError, Context, Entry, entry};
 use crate::{

@@ -7,7 +7,7 @@ use crate::{
     clock::unix_now,
     commands::format::{ago, duration, fields, joined, plain, table},
     plural::pluralize,
-    upstream::{ConfiguredRelayStatus, RelayState, StreamReport, StreamState},
+    upstream::{ConfiguredRelayStatus, FetchProgress, RelayState, StreamReport, StreamState},
 };
 
 /// Maximum length of a relay's problem in a table.
@@ -77,6 +77,13 @@ fn problem(ConfiguredRelayStatus { down, up }: &ConfiguredRelayStatus) -> Option
     })
 }
 
+pub fn progress_text(FetchProgress { percent, remaining_s }: FetchProgress) -> String {
+    match remaining_s {
+        Some(seconds) => format!("{percent} % done, about {} more", duration(seconds)),
+        None => format!("{percent} % done"),
+    }
+}
+
 fn counts(counts: impl IntoIterator<Item = (impl Display, impl Display)>) -> String {
     joined(counts.into_iter().map(|(what, count)| format!("{what} {count}")))
 }
@@ -102,6 +109,7 @@ pub fn details(
         ("sent", plain(status.sent)),
         ("waiting", format!("{}, for {}", waiting(report), duration(status.lag_s))),
     ];
+    rows.extend(status.progress.map(|progress| ("fetching", progress_text(progress))));
     if *sends_old_fetched && config.direction.is_up() {
         rows.push(("sends", SENDS_OLD_FETCHED.to_owned()));
     }

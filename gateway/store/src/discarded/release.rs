@@ -211,8 +211,8 @@ pub(crate) fn set_rules_fingerprint(
     }
 
     // This also commits the queued refusals of the old rules.
-    let keep_back = Box::new(move |connection: &Connection, _: &ChangeTracker| {
-        Ok(remembered::apply_scopes(connection, &enforced)? as u64)
+    let keep_back = Box::new(move |connection: &Connection, changed: &ChangeTracker| {
+        Ok(remembered::apply_scopes(connection, changed, &enforced)? as u64)
     });
     writes.send_and_wait(|answer| WriteCommand::Run(keep_back, answer))?;
 

@@ -3,26 +3,22 @@
 use nostr_gateway_pipeline::{
     StoreError,
     problems::{Problem, ProblemCode},
+    refetch::Rule,
 };
 
 use super::{
     Maintenance,
     size::{EXCEEDED_LIMIT, EXEMPT_KINDS, LIMIT, ORDINARY},
 };
-use crate::{Store, sending::removed_unsent, write::queue::WriteCommand};
+use crate::{
+    Store, refetch,
+    sending::{remembered, removed_unsent},
+    write::queue::WriteCommand,
+};
 
-/// Names in the table `state`: the size limit whose problem the operator has dismissed, the fingerprint of all limits,
-/// and whether these have removed an event.
+/// Names in the table `state`: the size limit whose problem the operator has dismissed, and the digest of all limits.
 const ACCEPTED_LIMIT: &str = "size_limit_accepted";
 const LIMITS: &str = "limits";
-pub(super) const HAS_EVICTED: &str = "limits_have_evicted";
-
-/// Of the progress with each member, only the time of the last report stays: the member ignores one that is not later.
-const FORGET_MAIL_RECEIPTS: &str = "UPDATE private_topics \
-     SET details = json_replace(details, '$.mailbox.progress', json(( \
-         SELECT json_group_object(key, json_object('written_at', coalesce(value ->> 'written_at', 0))) \
-         FROM json_each(details, '$.mailbox.progress')))) \
-     WHERE json_valid(details)";
 
 impl Maintenance {
     /// Records which of the events that a limit is about to remove have yet to leave.
@@ -80,45 +76,21 @@ impl Store {
         self.change(move |connection| connection.execute(sql, values)).await.map(drop)
     }
 
-    /// Records the fingerprint of the limits. If it has changed, mailboxes forget their receipts, and so fetch what
-    /// fits now. Streams read their history again if the former limits have removed events. Call it before any of
-    /// these, or the maintenance, starts.
-    ///
-    /// # Errors
-    /// When the database cannot be read or written.
-    pub async fn set_limits_fingerprint(&self, fingerprint: u64) -> Result<(), StoreError> {
-        let former = self.saved_number(LIMITS).await?;
-        if former == fingerprint {
-            return Ok(());
-        }
-        let has_evicted = self.saved_number(HAS_EVICTED).await? != 0;
-        if has_evicted {
-            tracing::info!("the limits have changed; streams read their history again");
-        }
-        let has_events = self.stored_at_start() > 0;
-        let saved = self.change(move |connection| {
-            if has_evicted {
-                connection.execute("DELETE FROM upstream_down", [])?;
-            }
-            connection.execute(FORGET_MAIL_RECEIPTS, [])?;
-            let sql = "DELETE FROM state WHERE name IN (?1, ?2)";
-            connection.execute(sql, [HAS_EVICTED, ACCEPTED_LIMIT])?;
-            let sql = "REPLACE INTO state (name, value) VALUES (?1, ?2)";
-            if former == 0 && has_events {
-                // Earlier releases did not record whether a limit had removed events.
-                connection.execute(sql, (HAS_EVICTED, 1))?;
-            }
-            connection.execute(sql, (LIMITS, fingerprint.cast_signed()))
-        });
-        saved.await.map(drop)
-    }
-
-    /// Makes members mail again what was refused or removed here. It has no effect on a running mailbox.
+    /// Records the limits, given as text. If they have changed, what the former ones have refused or removed is fetched
+    /// again. Call it before the maintenance starts.
     ///
     /// # Errors
     /// When the database cannot be written.
-    pub async fn forget_mail_receipts(&self) -> Result<(), StoreError> {
-        self.change(|connection| connection.execute(FORGET_MAIL_RECEIPTS, [])).await.map(drop)
+    pub async fn set_limits(&self, limits: String) -> Result<(), StoreError> {
+        let saved = self.writes.change(move |connection, changed| {
+            let former = remembered::replace_digest(connection, LIMITS, &limits)?;
+            if former.is_some_and(|former| former != remembered::digest(&limits)) {
+                refetch::lift(connection, changed, Rule::Limit, &[])?;
+                connection.execute("DELETE FROM state WHERE name = ?1", [ACCEPTED_LIMIT])?;
+            }
+            Ok(1)
+        });
+        saved.await.map(drop)
     }
 
     /// A value of the table `state`; 0 if there is none.
@@ -126,37 +98,5 @@ impl Store {
         let sql = "SELECT value FROM state WHERE name = ?1";
         let mut values = self.select(sql, [name], |row| row.get(0)).await?;
         Ok(values.pop().map_or(0, i64::cast_unsigned))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rusqlite::Connection;
-    use serde_json::{Value, json};
-
-    use super::FORGET_MAIL_RECEIPTS;
-
-    fn after_forgetting(details: &Value) -> Value {
-        let database = Connection::open_in_memory().unwrap();
-        database.execute("CREATE TABLE private_topics (details TEXT)", []).unwrap();
-        database.execute("INSERT INTO private_topics VALUES (?1)", [details.to_string()]).unwrap();
-        database.execute(FORGET_MAIL_RECEIPTS, []).unwrap();
-        let saved: String =
-            database.query_row("SELECT details FROM private_topics", [], |row| row.get(0)).unwrap();
-        serde_json::from_str(&saved).unwrap()
-    }
-
-    #[test]
-    fn forgetting_receipts_keeps_only_the_time_of_the_last_report() {
-        let progress = json!({"a": {"written_at": 7, "collected_at": 5}, "b": {"collected_at": 3}});
-        let details = json!({"mailbox": {"progress": progress, "other": 1}});
-        let times = json!({"a": {"written_at": 7}, "b": {"written_at": 0}});
-        assert_eq!(after_forgetting(&details), json!({"mailbox": {"progress": times, "other": 1}}));
-    }
-
-    #[test]
-    fn forgetting_receipts_changes_no_topic_without_a_mailbox() {
-        let details = json!({"other": 1});
-        assert_eq!(after_forgetting(&details), details);
     }
 }

@@ -25,7 +25,7 @@ mod used_lists;
 mod vacuum;
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
@@ -101,8 +101,6 @@ pub(super) struct Maintenance {
     rules: Vec<Rule>,
 
     size_limit: Option<SizeLimit>,
-    /// A limit has removed events in this run, and that is saved.
-    has_evicted: Cell<bool>,
     owed: OwedRows,
     horizons: retention_filter::Horizons,
     /// The budgets that have evicted events, by pool, topic with a budget of its own, and limit.
@@ -162,7 +160,6 @@ impl Maintenance {
             outdated: memory.budgets.authors().outdated(),
             memory,
             horizons: retention_filter.horizons.clone(),
-            has_evicted: Cell::new(false),
             over_budget: RefCell::default(),
             owed: OwedRows::default(),
             promoted: None,
@@ -386,10 +383,6 @@ impl Evictor for Maintenance {
     fn evict(&self, rows: Vec<i64>, cause: &'static str) -> Result<u64, StoreError> {
         if rows.is_empty() {
             return Ok(0);
-        }
-        if cause != selection::EXPIRY && !self.has_evicted.get() {
-            self.save_numbers(vec![(losses::HAS_EVICTED, 1)])?;
-            self.has_evicted.set(true);
         }
         if cause != selection::EXPIRY {
             self.record_unsent(&rows)?;

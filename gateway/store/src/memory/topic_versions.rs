@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
-use nostr_gateway_pipeline::{Seq, files::FileHash, retry::Released};
+use nostr_gateway_pipeline::{Seq, Span, files::FileHash, refetch::Rule, retry::Released};
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OptionalExtension};
@@ -30,6 +30,10 @@ pub(crate) struct ChangeTracker {
     /// See [`Released`].
     released_topics: RefCell<BTreeMap<i64, u64>>,
     pub released_authors: RefCell<HashSet<Option<u64>>>,
+    /// The `created_at` of the events that rules have removed.
+    pub removed_spans: RefCell<HashMap<Rule, Span>>,
+    /// The journal of what is fetched again has new entries.
+    pub has_lifted_rule: Cell<bool>,
     /// An event no longer counts as discarded.
     pub has_revoked: Cell<bool>,
     /// The earliest end of a new refusal's pause.
@@ -67,6 +71,13 @@ impl ChangeTracker {
         self.removed.borrow_mut().push(row.cast_unsigned());
     }
 
+    pub fn removed_by(&self, rule: Rule, created_at: u64) {
+        let second = Span { from: created_at, until: created_at };
+        let mut spans = self.removed_spans.borrow_mut();
+        let span = spans.entry(rule).or_insert(second);
+        *span = span.including(second);
+    }
+
     /// Returns the removed rows and resets the list.
     pub fn take_removed(&self) -> Vec<Seq> {
         self.removed.take()
@@ -101,6 +112,8 @@ impl ChangeTracker {
         self.authors_of_removed.take();
         self.released_topics.take();
         self.released_authors.take();
+        self.removed_spans.take();
+        self.has_lifted_rule.take();
         self.has_revoked.take();
         self.next_retry.take();
         self.totals.forget();

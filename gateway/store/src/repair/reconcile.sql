@@ -63,8 +63,9 @@ INSERT OR IGNORE INTO private_topics (name, joined_at, state, peers, seen, is_le
     JOIN events ON events.row = memberships.event
     WHERE audience IN (1, -1) AND 'private_topics' IN (SELECT name FROM repair_damaged);
 
--- A receipt for mail may cover events that are lost now.
-UPDATE private_topics SET details = json_remove(details, '$.mailbox.progress') WHERE json_valid(details);
+-- Saved progress may cover events that are lost now. The time is above the numbers of entries that are lost, too.
+INSERT INTO refetch_journal (number, source, origin, since, until)
+    SELECT max(unixepoch(), coalesce(max(number), 0) + 1), 'all', '', 0, unixepoch() FROM refetch_journal;
 
 -- Further doubts: an event that the index knows as private, one of such a topic, and a private one without topics.
 INSERT OR IGNORE INTO repair_doubtful

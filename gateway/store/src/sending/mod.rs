@@ -46,8 +46,8 @@ impl SendStore for Store {
         stream: String,
         plugins: Option<Vec<String>>,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
-        let saved = self.tables.change(move |connection, _| {
-            remembered::apply_plugin_list(connection, &stream, plugins.as_deref())
+        let saved = self.tables.change(move |connection, changed| {
+            remembered::apply_plugin_list(connection, changed, &stream, plugins.as_deref())
         });
         saved.map_ok(drop).boxed()
     }

@@ -2,20 +2,22 @@
 //! streams had left out before a restore, once it is imported.
 //!
 //! Such an event has a row in `kept_back` without a cause, which keeps nothing back yet. An event of a peer gets that row
-//! only when its row in `gone` may end.
+//! only when its row in `gone` may end. If a plugin has rejected events without such a row, all that a stream fetches
+//! again of that time is kept back.
 
 use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
     DiscardReason, Origin, Write,
+    refetch::Rule,
     sending::{PluginScopes, Rejected},
 };
-use nostr_gateway_protocol::{EventId, PublicKey, TopicName};
+use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
 use super::{kept_back::LEFT_OUT, streams};
-use crate::{discarded, event_rows};
+use crate::{discarded, event_rows, memory::topic_versions::ChangeTracker, refetch};
 
 /// Limit on the rows of events that are not stored. Anyone can cause them.
 const MAX_UNSTORED: u32 = 10_000;
@@ -63,14 +65,36 @@ fn add_unstored(
     place: &str,
     plugin: &str,
 ) -> rusqlite::Result<()> {
-    if streams::any(connection)? {
-        connection.prepare_cached(INSERT)?.execute((id.0, place, plugin))?;
-
-        let sql = "DELETE FROM kept_back WHERE number = (SELECT max(number) FROM kept_back) - ?1 \
-                   AND cause ISNULL AND place NOT GLOB ' *'";
-        connection.prepare_cached(sql)?.execute([MAX_UNSTORED])?;
+    if !streams::any(connection)? {
+        return mark_forgotten(connection, plugin);
     }
-    Ok(())
+    connection.prepare_cached(INSERT)?.execute((id.0, place, plugin))?;
+
+    let sql = "DELETE FROM kept_back WHERE number = (SELECT max(number) FROM kept_back) - ?1 \
+               AND cause ISNULL AND place NOT GLOB ' *' RETURNING plugin";
+    let dropped: Option<String> =
+        connection.prepare_cached(sql)?.query_row([MAX_UNSTORED], |row| row.get(0)).optional()?;
+    dropped.map_or(Ok(()), |plugin| mark_forgotten(connection, &plugin))
+}
+
+/// Records in the table `state` that a plugin has rejected events that have no row.
+fn mark_forgotten(connection: &Connection, plugin: &str) -> rusqlite::Result<()> {
+    let sql = "INSERT OR IGNORE INTO state VALUES ('forgotten/' || ?1, 1)";
+    connection.prepare_cached(sql)?.execute([plugin]).map(drop)
+}
+
+/// Has the streams fetch again what plugins have refused. `is_silenced` tells which are no longer asked about that.
+fn lift_rejections(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    is_silenced: impl Fn(&str) -> bool,
+) -> rusqlite::Result<()> {
+    let sql =
+        "SELECT substr(name, length('forgotten/') + 1) FROM state WHERE name GLOB 'forgotten/*'";
+    let mut plugins: Vec<String> =
+        connection.prepare(sql)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
+    plugins.retain(|plugin| is_silenced(plugin));
+    refetch::lift(connection, changed, Rule::Plugin, &plugins)
 }
 
 /// Remembers those of these events that are not stored. Their places begin with [`LEFT_OUT`].
@@ -89,6 +113,7 @@ pub(crate) fn add_left_out(
 /// Settles the earlier rejections of an event that arrives again. They end if the plugin lets it pass, the operator
 /// approves it, or a client publishes it. Otherwise the plugin was not asked, and the event is kept back.
 pub(crate) fn before_write(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
+    keep_back_forgotten(connection, write)?;
     if !streams::any(connection)? {
         return Ok(());
     }
@@ -115,6 +140,26 @@ pub(crate) fn before_write(connection: &Connection, write: &Write) -> rusqlite::
             connection.execute(&format!("{KEEP_BACK} AND number = ?1"), [number])?;
         } else if place.is_empty() || topics.any(|topic| topic == place) {
             connection.execute("DELETE FROM kept_back WHERE number = ?1", [number])?;
+        }
+    }
+    Ok(())
+}
+
+/// Keeps a new event back if a stream fetches it again, and a plugin that is no longer asked may have rejected it.
+fn keep_back_forgotten(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
+    let Write { event, origin, passed, .. } = write;
+    if write.is_approved
+        || kinds::is_request(event.kind)
+        || !matches!(origin, Origin::Upstream { .. })
+    {
+        return Ok(());
+    }
+
+    for plugin in refetch::silenced_plugins(connection, &origin.log_name(), event.created_at)? {
+        if !passed.contains(&plugin) && event_rows::row_of(connection, &event.id)?.is_none() {
+            let sql =
+                "REPLACE INTO kept_back (item, place, plugin, cause) VALUES (?1, '', ?2, 'plugin')";
+            connection.prepare_cached(sql)?.execute((event.id.0, plugin))?;
         }
     }
     Ok(())
@@ -218,6 +263,7 @@ pub(crate) fn after_removals(
 /// Keeps back what the plugins have rejected that are off or have another scope now, before it is fetched again.
 pub(crate) fn apply_scopes(
     connection: &Connection,
+    changed: &ChangeTracker,
     enforced: &PluginScopes,
 ) -> rusqlite::Result<usize> {
     let mut unchanged = Vec::new();
@@ -234,6 +280,7 @@ pub(crate) fn apply_scopes(
         connection.execute(ADD_OF_PEERS, ("[]", rejected, held))?;
     }
     let kept = keep_back(connection, |plugin| !unchanged.contains(&plugin))?;
+    lift_rejections(connection, changed, |plugin| !unchanged.contains(&plugin))?;
 
     let sql = "DELETE FROM kept_back WHERE number <= (SELECT max(number) FROM kept_back) - ?1 \
                AND cause ISNULL AND place NOT GLOB ' *'";
@@ -244,6 +291,7 @@ pub(crate) fn apply_scopes(
 /// Keeps back what the plugins have rejected that a stream's changed list leaves out.
 pub(super) fn apply_plugin_list(
     connection: &Connection,
+    changed: &ChangeTracker,
     stream: &str,
     plugins: Option<&[String]>,
 ) -> rusqlite::Result<usize> {
@@ -252,19 +300,21 @@ pub(super) fn apply_plugin_list(
     let is_changed = former.is_some_and(|former| former != digest(&list));
     match plugins {
         Some(plugins) if is_changed => {
-            keep_back(connection, |plugin| plugins.iter().all(|listed| listed != plugin))
+            let is_left_out = |plugin: &str| plugins.iter().all(|listed| listed != plugin);
+            lift_rejections(connection, changed, is_left_out)?;
+            keep_back(connection, is_left_out)
         }
         _ => Ok(0),
     }
 }
 
 /// The table `state` holds only numbers.
-fn digest(text: &str) -> i64 {
+pub(crate) fn digest(text: &str) -> i64 {
     Sha256::digest(text).iter().take(8).fold(0, |number, byte| number << 8 | i64::from(*byte))
 }
 
 /// Saves the digest of a text, and returns the former one.
-fn replace_digest(
+pub(crate) fn replace_digest(
     connection: &Connection,
     name: &str,
     text: &str,

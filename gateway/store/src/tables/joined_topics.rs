@@ -4,12 +4,12 @@ use std::path::Path;
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    JoinSource, PeerId, SavedPrivateTopic, SavedTopic, StoreError, TopicStore,
+    JoinSource, PeerId, SavedPrivateTopic, SavedTopic, StoreError, TopicStore, refetch::Source,
 };
 use nostr_gateway_protocol::TopicName;
 
 use super::{SmallTables, number, read_failed, unconfirmed_events};
-use crate::{open, query};
+use crate::{open, query, refetch};
 
 /// Name, how and when it was joined, whether it is private.
 type Row = (String, String, i64, bool);
@@ -128,6 +128,13 @@ impl TopicStore for JoinedTable {
         removed: Vec<(PeerId, u64)>,
     ) -> BoxFuture<'_, Result<u64, StoreError>> {
         Box::pin(unconfirmed_events::withdraw(&self.0, topic, removed))
+    }
+
+    fn last_refetch(&self, topic: TopicName) -> BoxFuture<'_, Result<u64, StoreError>> {
+        Box::pin(async {
+            let entries = refetch::entries(&self.0, Source::Mail(topic), 0).await?;
+            Ok(entries.last().map_or(0, |entry| entry.number))
+        })
     }
 
     fn load(&self) -> BoxFuture<'_, Result<Vec<SavedTopic>, StoreError>> {

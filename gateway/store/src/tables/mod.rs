@@ -12,6 +12,7 @@ pub(super) mod plugin_kv;
 pub(crate) mod rights;
 pub(super) mod unconfirmed_events;
 pub(super) mod upstream;
+mod upstream_settings;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -62,7 +63,7 @@ impl Store {
 /// Access to the small tables in `gateway.db`. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct SmallTables {
-    readers: SqlitePool,
+    pub readers: SqlitePool,
     writes: Arc<WriteQueue>,
 }
 
@@ -108,7 +109,7 @@ impl SmallTables {
     }
 }
 
-fn read_failed(error: sqlx::Error) -> StoreError {
+pub(crate) fn read_failed(error: sqlx::Error) -> StoreError {
     match damage::result_code(&error) {
         Some(ErrorCode::DatabaseBusy) => locked(),
         code if damage::is_corruption_code(code) => StoreError::damaged(error),
@@ -123,7 +124,7 @@ fn locked() -> StoreError {
 }
 
 /// Converts to SQLite's signed integers. Real times, sequence numbers and limits never exceed them.
-fn number(number: impl TryInto<i64>) -> i64 {
+pub(crate) fn number(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 

@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     DiscardReason, StoreError,
     moderation::{Change, ModerationStore, RuleList, Stored},
+    refetch::Subject,
 };
 use nostr_gateway_protocol::EventId;
 use rusqlite::Connection;
@@ -15,10 +16,8 @@ use super::{
 use crate::{
     discarded::{number, release::forget},
     memory::topic_versions::ChangeTracker,
+    refetch,
 };
-
-/// Streams find the events of older ones when they next read their whole history.
-const MAX_LIFTED_BANS: i64 = 1_000;
 
 pub(super) const PUT_ITEM: &str = "REPLACE INTO moderation (list, item, text) VALUES (?1, ?2, ?3)";
 pub(super) const DELETE_ITEM: &str = "DELETE FROM moderation WHERE list = ?1 AND item = ?2";
@@ -58,17 +57,40 @@ fn apply(
         };
     }
 
+    let mut subjects = Vec::new();
     for (list, item) in &change.take {
         let deleted = connection.execute(DELETE_ITEM, (list.name(), item))?;
-        if deleted > 0 && *list == RuleList::BannedEvents {
-            record_lifted_ban(connection, list.name(), item)?;
+        if deleted > 0 {
+            subjects.extend(let_in_by_taking(*list, item));
         }
         rows += deleted;
     }
     for (list, item, text) in &change.put {
         rows += connection.execute(PUT_ITEM, (list.name(), item, text))?;
+        subjects.extend(let_in_by_putting(*list, item));
     }
+
+    subjects.dedup();
+    subjects.into_iter().try_for_each(|subject| refetch::lift_ban(connection, changed, subject))?;
     Ok(rows)
+}
+
+/// The events that may be accepted once an item has left a list.
+fn let_in_by_taking(list: RuleList, item: &str) -> Option<Subject> {
+    match list {
+        RuleList::BannedEvents => EventId::parse(item).map(Subject::Event),
+        // Without its last entry, the list of allowed kinds allows all.
+        RuleList::DisallowedKinds | RuleList::AllowedKinds => Some(Subject::All),
+        _ => None,
+    }
+}
+
+fn let_in_by_putting(list: RuleList, item: &str) -> Option<Subject> {
+    match list {
+        RuleList::AllowedEvents => EventId::parse(item).map(Subject::Event),
+        RuleList::AllowedKinds => Some(Subject::All),
+        _ => None,
+    }
 }
 
 /// Lets peers deliver again what a ban has refused.
@@ -78,16 +100,6 @@ pub(super) fn forget_banned(
 ) -> rusqlite::Result<usize> {
     changed.all();
     forget(connection, changed, "cause & 15 = ?1", [number(DiscardReason::Banned)])
-}
-
-pub(super) fn record_lifted_ban(
-    connection: &Connection,
-    list: &str,
-    item: &str,
-) -> rusqlite::Result<()> {
-    connection.execute("INSERT INTO lifted_bans (list, item) VALUES (?1, ?2)", (list, item))?;
-    let sql = "DELETE FROM lifted_bans WHERE number <= last_insert_rowid() - ?1";
-    connection.execute(sql, [MAX_LIFTED_BANS]).map(drop)
 }
 
 /// Records in the table `gone` that a change of rules deletes.

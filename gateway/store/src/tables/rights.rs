@@ -6,13 +6,14 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     StoreError,
+    refetch::Subject,
     rights::{Ban, Edit, Holder, Right, RightsStore, SavedRights},
 };
 use nostr_gateway_protocol::{Network, PublicKey, TopicName};
 use rusqlite::Connection;
 
-use super::moderation::{DELETE_ITEM, PUT_ITEM, forget_banned, record_lifted_ban};
-use crate::{Store, memory::topic_versions::ChangeTracker, sending::kept_back};
+use super::moderation::{DELETE_ITEM, PUT_ITEM, forget_banned};
+use crate::{Store, memory::topic_versions::ChangeTracker, refetch, sending::kept_back};
 
 pub(crate) const LISTED_KEYS: &str = "allowed_pubkeys";
 pub(super) const BANNED_KEYS: &str = "banned_pubkeys";
@@ -121,7 +122,7 @@ fn apply(connection: &Connection, changed: &ChangeTracker, edit: &Edit) -> rusql
             if let Ban::Key(key) = ban {
                 forget_banned(connection, changed)?;
                 kept_back::end(connection, changed, "item = ?1", [key.0])?;
-                record_lifted_ban(connection, BANNED_KEYS, &key.to_string())?;
+                refetch::lift_ban(connection, changed, Subject::Author(*key))?;
             }
         }
         Edit::Confirm(right) => {

@@ -6,16 +6,17 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Span, StoreError,
     origin::relay_name,
+    refetch::{Entry, Source},
     upstream_store::{
-        LiftedBan, MAX_CURSORS, MAX_SPANS, QueryPartId, Receipt, SavedLimit, StreamRelay,
-        UpstreamStore,
+        EarlierReading, MAX_CURSORS, MAX_SPANS, QueryPartId, Reading, Receipt, SavedLimit,
+        StreamRelay, UpstreamStore,
     },
 };
-use nostr_gateway_protocol::{Event, EventId, PublicKey};
+use nostr_gateway_protocol::{Event, EventId};
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{SmallTables, number, read_failed};
-use crate::stream_retries;
+use super::{SmallTables, number, read_failed, upstream_settings};
+use crate::{refetch, stream_retries};
 
 /// The tables `upstream_*` of `gateway.db`.
 pub struct UpstreamTables(pub(super) SmallTables);
@@ -62,26 +63,18 @@ impl UpstreamTables {
         saved.await.map(drop)
     }
 
-    async fn write_destination(
+    async fn write_reading(
         &self,
         stream: Arc<str>,
-        fingerprint: u64,
-    ) -> Result<(), StoreError> {
-        let name = format!("destination of {stream}");
-        let value = fingerprint.cast_signed();
-        let saved = self.0.change(move |connection, _| {
-            connection.execute(
-                "DELETE FROM upstream_down WHERE stream = ?1 \
-                 AND EXISTS (SELECT 1 FROM state WHERE name = ?2 AND value != ?3)",
-                (&*stream, &name, value),
-            )?;
-            connection.execute(
-                "INSERT INTO state (name, value) VALUES (?1, ?2) \
-                 ON CONFLICT DO UPDATE SET value = ?2 WHERE value != ?2",
-                (&name, value),
-            )
-        });
-        saved.await.map(drop)
+        reading: Reading,
+    ) -> Result<EarlierReading, StoreError> {
+        let name = stream.clone();
+        self.0
+            .change(move |connection, changed| {
+                upstream_settings::record(connection, changed, &name, &reading)
+            })
+            .await?;
+        upstream_settings::earlier(&self.0.readers, &stream).await.map_err(read_failed)
     }
 
     async fn read_limits(&self, url: Arc<str>) -> Result<Vec<SavedLimit>, StoreError> {
@@ -113,24 +106,6 @@ impl UpstreamTables {
             connection.execute("DELETE FROM relay_limits WHERE expires_at <= ?1", [now])
         });
         saved.await.map(drop)
-    }
-
-    async fn read_lifted_bans(&self, after: u64) -> Result<Vec<(u64, LiftedBan)>, StoreError> {
-        let query = sqlx::query_as(
-            "SELECT number, list, item FROM lifted_bans WHERE number > ?1 ORDER BY number",
-        )
-        .bind(number(after));
-        let rows: Vec<(i64, String, String)> =
-            query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
-        let bans = rows.into_iter().filter_map(|(number, list, item)| {
-            let ban = if list == super::rights::BANNED_KEYS {
-                LiftedBan::Author(PublicKey::parse(&item)?)
-            } else {
-                LiftedBan::Event(EventId::parse(&item)?)
-            };
-            Some((number.cast_unsigned(), ban))
-        });
-        Ok(bans.collect())
     }
 
     async fn read_waiting_events(&self, of: StreamRelay) -> Result<Vec<Event>, StoreError> {
@@ -237,12 +212,12 @@ impl UpstreamStore for UpstreamTables {
         Box::pin(self.write_down(of, part, complete))
     }
 
-    fn set_destination(
+    fn record_reading(
         &self,
         stream: Arc<str>,
-        fingerprint: u64,
-    ) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(self.write_destination(stream, fingerprint))
+        reading: Reading,
+    ) -> BoxFuture<'_, Result<EarlierReading, StoreError>> {
+        Box::pin(self.write_reading(stream, reading))
     }
 
     fn save_receipts(
@@ -295,8 +270,12 @@ impl UpstreamStore for UpstreamTables {
         }))
     }
 
-    fn lifted_bans(&self, after: u64) -> BoxFuture<'_, Result<Vec<(u64, LiftedBan)>, StoreError>> {
-        Box::pin(self.read_lifted_bans(after))
+    fn refetch_entries(
+        &self,
+        source: Source,
+        after: u64,
+    ) -> BoxFuture<'_, Result<Vec<Entry>, StoreError>> {
+        Box::pin(refetch::entries(&self.0, source, after))
     }
 
     fn paused(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use nostr_gateway_pipeline::{
     Audience, DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome,
     budget::{self, Account},
+    refetch::RefusedSpans,
 };
 use nostr_gateway_protocol::{Event, EventId, kinds, lists};
 use rusqlite::{Connection, TransactionBehavior, params};
@@ -30,6 +31,7 @@ use crate::{
     },
     open,
     owners::{deferred_sharing, list_versions, unfetched},
+    refetch,
     sending::remembered,
     tables::unconfirmed_events,
     tag_index::{TagIndex, TagWriter},
@@ -78,6 +80,8 @@ impl Writer<'_> {
         let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
         let before = self.head;
         let mut commit = Commit::default();
+        let retries = self.memory.budgets.retries();
+        let mut refused = RefusedSpans::new();
         let mut at = 0;
         while let Some(command) = group.get(at) {
             commit.outcomes.push(match command {
@@ -128,6 +132,12 @@ impl Writer<'_> {
                     WriteResult::RowsChanged(removed)
                 }
                 WriteCommand::Run(change, _) => {
+                    // The command may save progress past refused events, or lift their rule.
+                    let unsaved = retries.refetch.unsaved();
+                    if unsaved != refused {
+                        refetch::add_refused(&transaction, &unsaved)?;
+                        refused = unsaved;
+                    }
                     let count = change(&transaction, &self.changed)?;
                     self.log_shown_again(&transaction, &mut commit.entries)?;
                     WriteResult::RowsChanged(count)
@@ -145,6 +155,10 @@ impl Writer<'_> {
             commit.last_events.save(&transaction)?;
         }
         let (news, released) = self.changed.take(&transaction)?;
+        for (rule, span) in self.changed.removed_spans.take() {
+            refetch::add_removed(&transaction, rule, span)?;
+        }
+        released.topics.keys().try_for_each(|topic| refetch::add_for_mail(&transaction, topic))?;
         commit.removed = self.changed.take_removed();
         self.tags.write(&transaction, self.head, &commit.removed)?;
         // Before the commit, so that no lookup finds a removed event afterwards.
@@ -155,7 +169,10 @@ impl Writer<'_> {
             self.memory.authors.clear();
         }
         self.memory.count_removed(commit.removed.len());
-        let retries = self.memory.budgets.retries();
+        retries.refetch.mark_saved(&refused);
+        if self.changed.has_lifted_rule.take() {
+            retries.refetch.wake_sources();
+        }
         if self.changed.has_revoked.take() {
             retries.next_generation();
         }

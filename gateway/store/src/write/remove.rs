@@ -1,6 +1,6 @@
 //! Removes events that were replaced, deleted, banned or evicted, or whose author vanished.
 
-use nostr_gateway_pipeline::{DiscardReason, Removal, budget::Pool};
+use nostr_gateway_pipeline::{DiscardReason, Removal, budget::Pool, refetch::Rule};
 use nostr_gateway_protocol::{EventId, PublicKey, kinds};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -80,6 +80,11 @@ pub(crate) fn remove_row(
     dropped::clear(connection, event.id)?;
     files::notes::remove(connection, changed, &event.id)?;
     changed.removed(row);
+    let has_expired = event.expires_at().is_some_and(|at| at <= unix_now());
+    if let Some(rule) = Rule::of_removal(why).filter(|_| !has_expired) {
+        changed.removed_by(rule, event.created_at);
+    }
+
     // Clients see a newer version themselves, and evictions never stop. The count must not show direct messages.
     let is_routine = matches!(why, DiscardReason::Replaced | DiscardReason::Evicted);
     if !is_routine && !kinds::is_for_parties_only(event.kind) {

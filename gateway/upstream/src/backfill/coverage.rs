@@ -126,6 +126,12 @@ impl Coverage {
         self.cut_out(Span { from, until: u64::MAX });
     }
 
+    pub fn cut_before(&mut self, time: u64) {
+        if let Some(until) = time.checked_sub(1) {
+            self.cut_out(Span { from: 0, until });
+        }
+    }
+
     /// Drops the spans of a clock that was ahead as a whole, because it is unknown when they really ended.
     fn drop_future(&mut self, now: u64) {
         let is_future = |span: &&Span| span.until > now.saturating_add(CLOCK_TOLERANCE);
@@ -177,6 +183,13 @@ impl Coverage {
     /// The earliest time from which events were fetched; `None` if nothing is known about this relay.
     pub fn started_at(&self) -> Option<u64> {
         self.started_at
+    }
+
+    /// The newest incomplete span that follows a complete one, as far as it lies before a time.
+    pub fn last_gap_before(&self, time: u64) -> Option<Span> {
+        let at = self.spans.iter().rposition(|span| span.until.saturating_add(1) < time)?;
+        let end = self.spans.get(at + 1).map_or(time, |next| next.from.min(time));
+        Some(Span { from: self.spans[at].until.saturating_sub(OVERLAP), until: end })
     }
 
     /// The incomplete spans since a time, newest first. The first one has no end.

@@ -9,7 +9,7 @@ use super::{Backfill, BackfillError, Failed, Listing, probes::including, query::
 use crate::{
     intake::IntakeBatch,
     relay_query::QueryPart,
-    relays::{Answer, Cause, Connection},
+    relays::{Answer, Cause, Connection, Priority},
 };
 
 /// Ids that a relay may withhold, in addition to as many that it does send.
@@ -80,10 +80,11 @@ impl Delivery {
             self.times = including(self.times, event.created_at);
             received.insert(event.id) && takes(event)
         };
-        match query(client, intake_batch, 0, &filters, takes_new).await?.answer {
+        let fetch = client.fetch(&filters, Priority::History);
+        match query(fetch, intake_batch, 0, takes_new).await?.answer {
             Answer::Complete { .. } => {}
             // The rest is requested again.
-            Answer::Partial(Cause::NoEose) if !received.is_empty() => {}
+            Answer::Partial(Cause::NoEose | Cause::Cut) if !received.is_empty() => {}
             // Pages may have the events that the relay does give.
             Answer::Partial(Cause::Closed(why) | Cause::Notice(why))
             | Answer::Refused(Cause::Closed(why) | Cause::Notice(why)) => {
@@ -196,7 +197,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
         ids: Vec<EventId>,
         listing: &mut Listing,
     ) -> Result<(), BackfillError> {
-        let takes = |event: &Event| self.wanted.accepts(event);
+        let takes = |event: &Event| self.wanted.takes(event);
         let (mut delivery, count) =
             (Delivery::of(ids), self.with.client.limits().ids_per_request());
         delivery.request(self.with.client, &mut self.intake_batch, count, &takes).await?;
@@ -207,7 +208,7 @@ impl<'f, 'a> Fetch<'f, 'a> {
 
     async fn retry(&mut self, listing: &mut Listing) -> Result<(), BackfillError> {
         let (client, wanted) = (self.with.client, self.wanted);
-        let takes = |event: &Event| wanted.accepts(event);
+        let takes = |event: &Event| wanted.takes(event);
         for ids in std::mem::take(&mut self.unanswered).chunks(client.limits().ids_per_request()) {
             let mut delivery = Delivery::of(ids.to_vec());
             delivery.request_again(client, &mut self.intake_batch, &takes).await?;

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     intake::IntakeBatch,
-    relays::{Answer, Connection},
+    relays::{Answer, Connection, Priority},
 };
 
 /// A relay that lists more differences does not cap its sets, and is not checked.
@@ -121,7 +121,8 @@ impl Listing {
                 times.extend(is_new.then_some(at));
                 is_new && is_stored && !self.have.contains(&event.id)
             };
-            match query(client, intake_batch, 0, &filters, takes).await?.answer {
+            let fetch = client.fetch(&filters, Priority::History);
+            match query(fetch, intake_batch, 0, takes).await?.answer {
                 Answer::Complete { .. } => {}
                 // Probes have other shapes than the filter, and a relay may have a rule against one.
                 Answer::Partial(cause) if cause.is_forbidden() => {}

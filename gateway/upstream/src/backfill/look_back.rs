@@ -1,9 +1,10 @@
 //! Reads time again that was complete, because events reach relays late: an outbox delivers them when its
-//! laptop is back online. Always by page, so that the relay learns no local id.
+//! laptop is back online. The same goes for the time whose events a lifted rule has kept away. Always by page, so that the relay learns no local id.
 
 use nostr_gateway_pipeline::{
     Span, StoreError,
-    upstream_store::{LiftedBan, QueryPartId},
+    refetch::{Entry, Source, Subject},
+    upstream_store::QueryPartId,
 };
 use nostr_gateway_protocol::{Event, EventId, Filter, embedded::REPOST_KINDS};
 use nostr_gateway_sys::clock::unix_now;
@@ -15,6 +16,8 @@ use crate::relay_query::QueryPart;
 pub const LOOK_BACK_S: u64 = 6 * 3_600;
 /// How often the whole history is read again.
 const WHOLE_INTERVAL_S: u64 = 30 * 86_400;
+/// With more planned spans, the oldest are merged. The store would drop some.
+const MAX_PLANNED: usize = 12;
 /// Makes the key of the saved state differ from that of the query.
 const OF_LOOK_BACK: QueryPartId = 0x6c6f_6f6b_6261_636b;
 
@@ -25,20 +28,28 @@ pub(super) struct LookBack {
     whole_at: Option<u64>,
     /// Oldest first.
     spans: Vec<Span>,
-    /// The number of the last lifted ban whose events were fetched.
-    last_ban: u64,
-    /// Later ones, oldest first, each with the filter for its events.
-    unbanned: Vec<(u64, Filter)>,
+    /// The number of the last entry of the journal that is read, or is among `spans`.
+    last_entry: u64,
+    /// The queries for later entries about one author or event, oldest first.
+    unbanned: Vec<Unbanned>,
     /// It waits for the quota of another day.
     is_postponed: bool,
 }
 
+#[derive(Debug, Clone, PartialEq)]
+struct Unbanned {
+    filter: Filter,
+    span: Span,
+    /// The last entry that is handled after this query.
+    last_entry: u64,
+}
+
 impl LookBack {
-    /// The first saved span is not pending: it has `last_ban` and `whole_at`.
+    /// The first saved span is not pending: it has `last_entry` and `whole_at`.
     fn read(saved: &[Span]) -> Self {
         let Some((first, spans)) = saved.split_first() else { return Self::default() };
         Self {
-            last_ban: first.from,
+            last_entry: first.from,
             whole_at: Some(first.until),
             spans: spans.to_vec(),
             ..Self::default()
@@ -46,33 +57,45 @@ impl LookBack {
     }
 
     fn to_saved(&self) -> Vec<Span> {
-        let first = self.whole_at.map(|until| Span { from: self.last_ban, until });
+        let first = self.whole_at.map(|until| Span { from: self.last_entry, until });
         first.into_iter().chain(self.spans.iter().copied()).collect()
     }
 
-    /// Adds the lifted bans that concern this filter. A new query has lost nothing by them.
-    fn plan_unbanned(&mut self, filter: &Filter, bans: Vec<(u64, LiftedBan)>) {
-        for (number, ban) in bans {
-            // The ban counts as handled only after its last query.
-            if let LiftedBan::Event(id) = ban
-                && self.whole_at.is_some()
-                && let Some(reposts) = reposts_in(filter, id)
-            {
-                self.unbanned.push((number - 1, reposts));
+    /// Adds the entries of the journal, as far as they concern this filter.
+    fn plan_entries(&mut self, filter: &Filter, entries: &[Entry]) {
+        for &Entry { number, span, subject } in entries {
+            let mut filters = Vec::new();
+            match subject {
+                Subject::All => self.add_span(span),
+                Subject::Author(author) => {
+                    let mut filter = filter.clone();
+                    filters.extend(narrow(&mut filter.authors, author).then_some(filter));
+                }
+                Subject::Event(id) => {
+                    filters.extend(reposts_in(filter, id));
+                    let mut filter = filter.clone();
+                    filters.extend(narrow(&mut filter.ids, id).then_some(filter));
+                }
             }
 
-            let mut filter = filter.clone();
-            let is_selected = match ban {
-                LiftedBan::Author(author) => narrow(&mut filter.authors, author),
-                LiftedBan::Event(id) => narrow(&mut filter.ids, id),
-            };
-            if is_selected && self.whole_at.is_some() {
-                self.unbanned.push((number, filter));
-            } else if let Some((handled, _)) = self.unbanned.last_mut() {
-                *handled = number;
-            } else {
-                self.last_ban = number;
+            // The entry counts as handled only after its last query.
+            let queries =
+                filters.into_iter().map(|filter| Unbanned { filter, span, last_entry: number - 1 });
+            self.unbanned.extend(queries);
+            match self.unbanned.last_mut() {
+                Some(query) => query.last_entry = number,
+                None => self.last_entry = number,
             }
+        }
+    }
+
+    fn add_span(&mut self, span: Span) {
+        if span.from <= span.until {
+            coverage::add(&mut self.spans, span);
+        }
+        if self.spans.len() > MAX_PLANNED {
+            let oldest = self.spans.remove(0);
+            self.spans[0].from = oldest.from;
         }
     }
 
@@ -81,29 +104,31 @@ impl LookBack {
         // A later time was saved while the clock was ahead.
         let mut whole_at = self.whole_at.map_or(now, |at| at.min(now));
         if now - whole_at >= WHOLE_INTERVAL_S {
-            coverage::add(&mut self.spans, Span { from: 0, until: now });
+            self.add_span(Span { from: 0, until: now });
             whole_at = now;
         }
         self.whole_at = Some(whole_at);
         if let Some(span) = span {
-            coverage::add(&mut self.spans, span);
+            self.add_span(span);
         }
     }
 }
 
 impl BackfillState {
-    /// Plans the look-back of a new connection. It must be called before the query's coverage grows.
-    pub async fn plan_reconnect(&self, wanted: &QueryPart) -> Result<(), StoreError> {
+    /// Plans the look-back of a new connection. It must be called before the query's coverage grows. Returns
+    /// whether the query has any.
+    pub async fn plan_reconnect(&self, wanted: &QueryPart) -> Result<bool, StoreError> {
         let complete = self.coverage(wanted.part).await?.lock().await.spans().pop();
         let span = complete.map(|Span { until, .. }| Span {
             from: until.saturating_sub(LOOK_BACK_S),
             // The backfill reads the rest.
             until: until.saturating_sub(coverage::OVERLAP),
         });
-        self.plan_look_back(wanted, span).await
+        self.plan_look_back(wanted, span).await?;
+        Ok(complete.is_some())
     }
 
-    /// Plans to read a span again, what lifted bans have kept out, and the whole history if that is due.
+    /// Plans to read a span again, what lifted rules have kept away, and the whole history if that is due.
     pub async fn plan_look_back(
         &self,
         wanted: &QueryPart,
@@ -112,7 +137,20 @@ impl BackfillState {
         let part = wanted.part;
         let saved = self.store.covered_spans(self.key.clone(), part ^ OF_LOOK_BACK).await?;
         let mut look_back = LookBack::read(&saved);
-        look_back.plan_unbanned(&wanted.filter, self.store.lifted_bans(look_back.last_ban).await?);
+
+        // A query without progress has passed no event yet.
+        let source = Source::Events(self.key.clone());
+        let entries = self.store.refetch_entries(source, look_back.last_entry).await?;
+        if let Some(last) = entries.last() {
+            if self.coverage(part).await?.lock().await.spans().is_empty() {
+                look_back.last_entry = last.number;
+            } else {
+                look_back.plan_entries(&wanted.filter, &entries);
+            }
+            // Only a reconciliation of all its time makes the look-back needless.
+            self.reconciled().whole.remove(&part);
+        }
+
         look_back.plan(span, unix_now());
         let has_changed = look_back.to_saved() != saved;
         self.look_backs.lock().insert(part, look_back);
@@ -166,34 +204,56 @@ fn reposts_in(filter: &Filter, id: EventId) -> Option<Filter> {
 }
 
 impl Backfill<'_> {
-    /// Reads what is planned for a query, newest first, as far as the day's quota allows.
+    /// Reads what is planned for a query, newest first, as far as the day's quota allows. That is complete after
+    /// [`Self::confirm`].
     ///
     /// # Errors
     /// When the relay does not send the events, or they cannot be stored. The rest stays planned.
     pub async fn look_back(&self, wanted: &QueryPart) -> Result<(), BackfillError> {
         let state = self.backfill;
         let part = wanted.part;
+        if self.has_looked_back(part) {
+            self.confirm().await?;
+        }
+
         let coverage = state.coverage(part).await?;
         let since = self.since(wanted, &coverage).await.unwrap_or(u64::MAX);
-        while let Some((ban, filter)) =
-            state.change_look_back(part, |all| all.unbanned.first().cloned())
-        {
-            let mut pager = Pager::new(self.client, &filter, Span { from: since, until: u64::MAX });
-            while !self.read_page(wanted, &mut pager).await?.0.is_last {}
+
+        // These are few, and the operator waits for them. So they count against the quota, but do not wait for it.
+        while let Some(query) = state.change_look_back(part, |all| all.unbanned.first().cloned()) {
+            let span = Span { from: query.span.from.max(since), ..query.span };
+            let mut pager = Pager::new(&self.batch, &query.filter, span);
+            loop {
+                let (page, bytes) = self.read_page(wanted, &mut pager).await?;
+                state.look_back_quota.charge(bytes);
+                if page.is_last {
+                    break;
+                }
+            }
+            self.confirm().await?;
+
             state.change_look_back(part, |look_back| {
                 look_back.unbanned.remove(0);
-                look_back.last_ban = ban;
+                look_back.last_entry = query.last_entry;
             });
             state.save_look_back(part).await?;
         }
+
         while let Some(span) = state.change_look_back(part, |all| all.spans.last().copied()) {
-            let span = Span { from: span.from.max(since), ..span };
-            if span.from <= span.until && !self.read_again(wanted, span).await? {
+            let kept = Span { from: span.from.max(since), ..span };
+            if kept.from <= kept.until && !self.read_again(wanted, kept).await? {
                 state.change_look_back(part, |look_back| look_back.is_postponed = true);
                 return Ok(());
             }
-            state.change_look_back(part, |look_back| look_back.spans.pop());
-            state.save_look_back(part).await?;
+
+            // The last span shares its evidence with those of other queries.
+            let spans = state.change_look_back(part, |all| all.spans.clone());
+            let Some((rest, older)) = spans.split_last() else { break };
+            self.record_look_back(part, *rest).await?;
+            if older.is_empty() {
+                break;
+            }
+            self.confirm().await?;
         }
         Ok(())
     }
@@ -218,17 +278,17 @@ impl Backfill<'_> {
 
     pub(super) async fn finish_look_back(
         &self,
-        wanted: &QueryPart,
+        part: QueryPartId,
         span: Span,
     ) -> Result<(), StoreError> {
-        self.backfill.change_look_back(wanted.part, |all| all.spans.retain(|other| *other != span));
-        self.backfill.save_look_back(wanted.part).await
+        self.backfill.change_look_back(part, |all| all.spans.retain(|other| *other != span));
+        self.backfill.save_look_back(part).await
     }
 
     /// Pages through the newest planned span, and saves what is left of it. Returns whether the quota has lasted.
     async fn read_again(&self, wanted: &QueryPart, span: Span) -> Result<bool, BackfillError> {
         let state = self.backfill;
-        let mut pager = Pager::new(self.client, &wanted.filter, span);
+        let mut pager = Pager::new(&self.batch, &wanted.filter, span);
         while state.look_back_quota.left().await? > 0 {
             let (page, bytes) = self.read_page(wanted, &mut pager).await?;
             state.look_back_quota.charge(bytes);
@@ -248,7 +308,7 @@ impl Backfill<'_> {
     }
 
     /// Fetches and stores the next page. Also returns the bytes of its events.
-    async fn read_page(
+    pub(super) async fn read_page(
         &self,
         wanted: &QueryPart,
         pager: &mut Pager<'_>,
@@ -257,7 +317,7 @@ impl Backfill<'_> {
         let mut bytes = 0;
         let takes = |event: &Event| {
             bytes += event.json().len() as u64;
-            wanted.accepts(event)
+            wanted.takes(event)
         };
         let page = pager.next_page(&mut intake_batch, 0, takes).await;
         intake_batch.drain().await;

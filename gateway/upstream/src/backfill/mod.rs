@@ -8,6 +8,7 @@ mod coverage;
 mod fetch;
 mod listing;
 mod look_back;
+mod missed_requests;
 mod pager;
 mod paging;
 mod pending;
@@ -36,8 +37,9 @@ pub(super) use listing::Listing;
 pub(super) use look_back::LOOK_BACK_S;
 use look_back::LookBack;
 pub(super) use pager::Pager;
+use paging::ReadGap;
 pub(super) use pending::Pending;
-pub(super) use probes::MIN_CAP;
+pub(super) use probes::{MIN_CAP, NOSTR_EPOCH, PUBLIC_KINDS};
 pub(super) use query::Reply;
 pub(super) use reconcile::Reconciler;
 use reconcile::{Purpose, ReconcileOutcome};
@@ -48,15 +50,28 @@ use super::{
     quota::DailyQuota,
     relay_query::QueryPart,
     relay_status::RelayStatusTracker,
-    relays::{Cause, Connection, NegError, RelayClientError},
+    relays::{Batch, Cause, Connection, NegError, RelayClientError},
 };
 
 /// After a failed reconciliation, only paging is used for this long.
 const NEGENTROPY_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 /// With more events that could not be stored, the backfill stops and is retried later.
 const MAX_FAILED: usize = 500;
+/// What [`Backfill::newest`] fetches, in seconds.
+const NEWEST_S: u64 = 2 * 86_400;
 /// Makes the key of a mark differ from that of its query: see [`Backfill::distrust_wide_requests`].
 const NARROWED: QueryPartId = 0x6e61_7272_6f77_6564;
+/// The key under which [`accept_crowded`] saves its time.
+const ACCEPTED_CROWDED: QueryPartId = 0x6163_6365_7074_6564;
+
+/// Records that the operator accepts the gaps in this second and earlier ones, of which the relay returns only a part.
+pub(super) async fn accept_crowded(
+    store: &dyn UpstreamStore,
+    relay: StreamRelay,
+    second: u64,
+) -> Result<(), StoreError> {
+    store.save_covered_spans(relay, ACCEPTED_CROWDED, vec![Span { from: 0, until: second }]).await
+}
 
 /// Why a backfill ended early.
 #[derive(Debug, thiserror::Error)]
@@ -177,10 +192,51 @@ pub(super) struct Backfill<'a> {
     pub source: &'a IntakeSource,
     pub backfill: &'a BackfillState,
     pub status_tracker: &'a RelayStatusTracker,
+    /// The pages of all queries share their evidence.
+    batch: Batch,
+    /// The gaps that wait for it.
+    read_gaps: Mutex<Vec<ReadGap>>,
+    /// The queries whose gaps did not get it.
+    refuted: Mutex<Vec<QueryPartId>>,
+    /// For the status: the share of the work that is done, and that of the current query.
+    shares: Mutex<(f64, f64)>,
 }
 
 impl<'a> Backfill<'a> {
-    /// Fetches all missing events of a query.
+    pub fn new(
+        client: &'a Connection,
+        source: &'a IntakeSource,
+        backfill: &'a BackfillState,
+        status_tracker: &'a RelayStatusTracker,
+    ) -> Self {
+        Self {
+            client,
+            source,
+            backfill,
+            status_tracker,
+            batch: client.batch(),
+            read_gaps: Mutex::default(),
+            refuted: Mutex::default(),
+            shares: Mutex::default(),
+        }
+    }
+
+    pub fn set_shares(&self, done: f64, of_current_query: f64) {
+        *self.shares.lock() = (done, of_current_query);
+    }
+
+    /// Fetches only the last days of a query.
+    ///
+    /// # Errors
+    /// Those of [`Self::part`].
+    pub async fn newest(&self, wanted: &QueryPart) -> Result<(), BackfillError> {
+        let coverage = self.backfill.coverage(wanted.part).await?;
+        let Some(since) = self.since(wanted, &coverage).await else { return Ok(()) };
+        let since = since.max(unix_now().saturating_sub(NEWEST_S));
+        self.pages(wanted, since, &coverage, &mut BTreeSet::new()).await
+    }
+
+    /// Fetches all missing events of a query. It is complete after [`Self::confirm`].
     ///
     /// # Errors
     /// When the relay does not send them, or they cannot be stored. Progress up to then is kept.
@@ -189,6 +245,10 @@ impl<'a> Backfill<'a> {
         self.distrust_wide_requests(wanted, &coverage).await?;
         coverage.lock().await.begin();
         let Some(since) = self.since(wanted, &coverage).await else { return Ok(()) };
+        self.missed_requests(wanted, since, &coverage).await?;
+
+        // Wider limits then find that time missing, however often they are raised.
+        coverage.lock().await.cut_before(self.kept_since_for(wanted));
         let outcome = self.try_reconcile(wanted, since, &coverage, Purpose::Backfill).await?;
         if matches!(outcome, ReconcileOutcome::Complete) {
             return Ok(self.backfill.cancel_look_back(wanted.part).await?);
@@ -196,13 +256,17 @@ impl<'a> Backfill<'a> {
         let mut cut_seconds = BTreeSet::new();
         let mut result = self.pages(wanted, since, &coverage, &mut cut_seconds).await;
         if result.is_ok() && matches!(outcome, ReconcileOutcome::TooEarly) {
+            // A reconciliation begins with the saved progress.
+            result = self.confirm().await;
+        }
+        if result.is_ok() && matches!(outcome, ReconcileOutcome::TooEarly) {
             let purpose = Purpose::Check { is_cut: !cut_seconds.is_empty() };
             match self.try_reconcile(wanted, since, &coverage, purpose).await {
                 Ok(ReconcileOutcome::Complete) => cut_seconds.clear(),
                 checked => result = checked.map(drop),
             }
         }
-        cut_seconds.into_iter().rev().for_each(|second| self.crowded(second));
+        self.report_crowded(cut_seconds).await?;
         if let refused @ 1.. = self.client.refused_values(&wanted.filter) {
             let values = pluralize(refused as u64, "value", "values");
             self.status_tracker
@@ -289,9 +353,11 @@ impl<'a> Backfill<'a> {
             }
             history => history.since(now),
         };
-        let kept_since =
-            if wanted.selects_moderation() { self.source.takes_since() } else { self.kept_since() };
-        Some(since.max(kept_since).max(wanted.filter.since.unwrap_or(0)))
+        Some(since.max(self.kept_since_for(wanted)).max(wanted.filter.since.unwrap_or(0)))
+    }
+
+    fn kept_since_for(&self, wanted: &QueryPart) -> u64 {
+        if wanted.selects_moderation() { self.source.takes_since() } else { self.kept_since() }
     }
 
     /// Events that all topics would evict, or that are too old to be accepted, are not fetched.
@@ -307,6 +373,16 @@ impl<'a> Backfill<'a> {
 
     fn report_problem(&self, problem: String) {
         self.status_tracker.catch_up(|status| status.trouble = Some(problem));
+    }
+
+    async fn report_crowded(&self, seconds: BTreeSet<u64>) -> Result<(), StoreError> {
+        if !seconds.is_empty() {
+            let BackfillState { store, key, .. } = self.backfill;
+            let accepted = store.covered_spans(key.clone(), ACCEPTED_CROWDED).await?.pop();
+            let is_new = |second: &u64| accepted.is_none_or(|span| *second > span.until);
+            seconds.into_iter().rev().filter(is_new).for_each(|second| self.crowded(second));
+        }
+        Ok(())
     }
 
     /// Reports a second of which the relay may have more events than it returns at once. Paging cannot split

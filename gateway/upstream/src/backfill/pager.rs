@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     intake::IntakeBatch,
-    relays::{Answer, Cause, Connection},
+    relays::{Answer, Batch, Cause, Fetch, Priority},
 };
 
 /// Page size for a relay that does not announce a limit.
@@ -27,7 +27,7 @@ const MAX_CROWDED_PAGE: u64 = 8_000;
 /// Progress after a page, whose events may still be in flight.
 #[derive(Default)]
 pub(crate) struct PageProgress {
-    /// All events created since then were received.
+    /// All events created since then were received. `None` while that waits for evidence.
     pub reached: Option<u64>,
     /// Events that were submitted.
     pub submitted: u64,
@@ -38,9 +38,9 @@ pub(crate) struct PageProgress {
     pub is_last: bool,
 }
 
-/// Requests all events of a time span, page by page.
+/// Requests all events of a time span, page by page. The last page is the end once the batch is confirmed.
 pub(crate) struct Pager<'r> {
-    client: &'r Connection,
+    batch: &'r Batch,
     span: Span,
     /// For the current piece; `None` at the end.
     plan: Option<Plan>,
@@ -49,10 +49,11 @@ pub(crate) struct Pager<'r> {
 
 impl<'r> Pager<'r> {
     /// The filter's `since` is ignored.
-    pub fn new(client: &'r Connection, filter: &Filter, span: Span) -> Self {
+    pub fn new(batch: &'r Batch, filter: &Filter, span: Span) -> Self {
         // Without an end, so that events dated in the future are fetched, too.
         let span = Span { until: span.until.min(filter.until.unwrap_or(u64::MAX)), ..span };
-        let mut pager = Self { client, span, plan: None, pending_pieces: client.fit(filter) };
+        let pending_pieces = batch.connection().fit(filter);
+        let mut pager = Self { batch, span, plan: None, pending_pieces };
         pager.begin_next_piece();
         pager
     }
@@ -64,21 +65,21 @@ impl<'r> Pager<'r> {
         mark: u64,
         mut takes: impl FnMut(&Event) -> bool,
     ) -> Result<PageProgress, BackfillError> {
-        let client = self.client;
-        let filters = self.filters();
+        let fetch = self.fetch(Priority::History);
         let mut submitted = 0;
         let takes_new = |event: &Event| {
             let is_taken = self.record(event) && takes(event);
             submitted += u64::from(is_taken);
             is_taken
         };
-        let reply = query(client, intake_batch, mark, &filters, takes_new).await?;
+        let reply = query(fetch, intake_batch, mark, takes_new).await?;
         Ok(PageProgress { submitted, ..self.advance(&reply)? })
     }
 
     /// The next query. Pass its events to [`Self::record`], and its end to [`Self::advance`].
-    pub fn filters(&self) -> Vec<Filter> {
-        self.plan.as_ref().map(Plan::filters).unwrap_or_default()
+    pub fn fetch(&self, priority: Priority) -> Fetch<'r> {
+        let filters = self.plan.as_ref().map(Plan::filters).unwrap_or_default();
+        self.batch.fetch(&filters, priority, self.plan.as_ref().map_or(u64::MAX, Plan::full_answer))
     }
 
     /// Returns whether the event is in the span and new.
@@ -87,16 +88,22 @@ impl<'r> Pager<'r> {
     }
 
     pub fn advance(&mut self, reply: &Reply) -> Result<PageProgress, BackfillError> {
+        let client = self.batch.connection();
         let mut progress = PageProgress::default();
         if let Some(plan) = &mut self.plan {
-            let pieces = self.client.fit(plan.filter());
+            let pieces = client.fit(plan.filter());
             if pieces == std::slice::from_ref(plan.filter()) {
                 plan.advance(reply)?;
-                self.client.record_page(plan.longest_page());
+                client.record_page(plan.longest_page());
                 progress.cut_seconds = plan.take_cut_seconds();
-                progress.reached =
-                    if self.pending_pieces.is_empty() { plan.reached() } else { None };
-                if let Answer::Partial(cause) = &reply.answer {
+                if self.pending_pieces.is_empty() && self.batch.is_confirmed() {
+                    progress.reached = plan.reached();
+                }
+
+                // A read budget is among the relay's limits, and no fault.
+                if let Answer::Partial(cause) = &reply.answer
+                    && *cause != Cause::Cut
+                {
                     progress.problem = Some(cause.clone());
                 }
                 if plan.is_done() {
@@ -113,14 +120,15 @@ impl<'r> Pager<'r> {
     }
 
     fn begin_next_piece(&mut self) {
-        let max_events = self.client.limits().events;
+        let client = self.batch.connection();
+        let max_events = client.limits().events;
         self.plan = self.pending_pieces.pop().map(|piece| {
             let limits = PageLimits {
                 usual: max_events.map_or(PAGE, |max| max.min(MAX_PAGE)),
                 largest: max_events.map_or(MAX_CROWDED_PAGE, |max| max.min(MAX_CROWDED_PAGE)),
-                filters: filters_per_request(self.client, &piece),
-                is_sparing: self.client.is_guest(),
-                longest_earlier_page: self.client.longest_page(),
+                filters: filters_per_request(client, &piece),
+                is_sparing: client.is_guest(),
+                longest_earlier_page: client.longest_page(),
             };
             Plan::new(piece, self.span, limits, unix_now())
         });

@@ -1,19 +1,93 @@
 //! Pages through the gaps in the coverage of a stream.
 //!
 //! The next page is requested while the events of the last one are in flight. A stream's cursor moves when
-//! all of them are committed.
+//! all of them are committed, and the relay has shown that it has cut no answer.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, mem};
 
-use nostr_gateway_pipeline::Span;
+use nostr_gateway_pipeline::{Span, StoreError, upstream_store::QueryPartId};
 use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::clock::unix_now;
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::{Backfill, BackfillError, Coverage, Failed, Pager, Pending};
-use crate::{intake::IntakeBatch, relay_query::QueryPart};
+use crate::{intake::IntakeBatch, progress::share_read, relay_query::QueryPart};
+
+/// A gap of a query that was read to its end.
+pub(super) struct ReadGap {
+    part: QueryPartId,
+    /// `None` if it has only looked back.
+    span: Option<Span>,
+    /// The times in it that are fetched again.
+    holes: BTreeSet<u64>,
+    /// What it has included of the query's look-back.
+    look_back: Option<Span>,
+}
 
 impl Backfill<'_> {
+    /// Gets the evidence for all pages so far, and saves their progress.
+    ///
+    /// # Errors
+    /// When the relay may have cut one. [`Self::take_refuted`] then has the queries that must be read again.
+    pub async fn confirm(&self) -> Result<(), BackfillError> {
+        let verdict = self.batch.confirm().await?;
+        if verdict.is_err() {
+            let gaps = mem::take(&mut *self.read_gaps.lock());
+            self.refuted.lock().extend(gaps.into_iter().map(|gap| gap.part));
+        }
+        verdict?;
+        Ok(self.save_confirmed().await?)
+    }
+
+    pub fn take_refuted(&self) -> Vec<QueryPartId> {
+        mem::take(&mut *self.refuted.lock())
+    }
+
+    /// The queries whose progress waits for evidence.
+    pub fn unconfirmed(&self) -> Vec<QueryPartId> {
+        self.read_gaps.lock().iter().map(|gap| gap.part).collect()
+    }
+
+    /// Whether the query's look-back was read, and only waits for evidence.
+    pub fn has_looked_back(&self, part: QueryPartId) -> bool {
+        self.read_gaps.lock().iter().any(|gap| gap.part == part && gap.look_back.is_some())
+    }
+
+    /// Ends a span of a query's look-back as soon as it is confirmed.
+    pub(super) async fn record_look_back(
+        &self,
+        part: QueryPartId,
+        span: Span,
+    ) -> Result<(), StoreError> {
+        self.read_gaps.lock().push(ReadGap {
+            part,
+            span: None,
+            holes: BTreeSet::new(),
+            look_back: Some(span),
+        });
+        self.save_confirmed().await
+    }
+
+    /// Saves the gaps that were read, if later answers have been evidence enough.
+    async fn save_confirmed(&self) -> Result<(), StoreError> {
+        if !self.batch.is_confirmed() {
+            return Ok(());
+        }
+
+        let gaps = mem::take(&mut *self.read_gaps.lock());
+        for ReadGap { part, span, holes, look_back } in gaps {
+            let coverage = self.backfill.coverage(part).await?;
+            let mut coverage = coverage.lock().await;
+            span.into_iter().for_each(|span| coverage.add(span));
+            coverage.cut(&holes);
+            coverage.save(&*self.backfill.store).await;
+            if let Some(span) = look_back {
+                self.finish_look_back(part, span).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Fetches the missing spans. Adds seconds that the relay returns only in part to `cut_seconds`.
     pub(super) async fn pages(
         &self,
@@ -46,15 +120,14 @@ impl Backfill<'_> {
             pager.settle().await;
             failed = pager.failed;
             paged?;
-            let mut coverage = coverage.lock().await;
-            coverage.add(Span { from: gap.from, until: gap.until.min(started_at) });
-            // Only these times are fetched again.
-            coverage.cut(&failed.times());
-            coverage.cut(cut_seconds);
-            coverage.save(&*self.backfill.store).await;
-            if let Some(span) = look_back {
-                self.finish_look_back(wanted, span).await?;
-            }
+
+            self.read_gaps.lock().push(ReadGap {
+                part: wanted.part,
+                span: Some(Span { from: gap.from, until: gap.until.min(started_at) }),
+                holes: &failed.times() | cut_seconds,
+                look_back,
+            });
+            self.save_confirmed().await?;
         }
         failed.check_empty()
     }
@@ -80,7 +153,7 @@ impl GapPager<'_, '_> {
         started_at: u64,
         cut_seconds: &mut BTreeSet<u64>,
     ) -> Result<(), BackfillError> {
-        let mut pager = Pager::new(self.with.client, &self.wanted.filter, self.gap);
+        let mut pager = Pager::new(&self.with.batch, &self.wanted.filter, self.gap);
         let mut top = self.gap.until.min(started_at);
         loop {
             let mark = self.pending.open();
@@ -88,7 +161,7 @@ impl GapPager<'_, '_> {
                 if event.created_at < self.missing_from {
                     self.with.backfill.look_back_quota.charge(event.json().len() as u64);
                 }
-                let takes = self.wanted.accepts(event);
+                let takes = self.wanted.takes(event);
                 if takes {
                     self.pending.sent(mark);
                 }
@@ -102,9 +175,14 @@ impl GapPager<'_, '_> {
             self.pending.ended(mark, page.reached.map(|from| Span { from, until: top }));
             top = page.reached.map_or(top, |reached| top.min(reached.saturating_sub(1)));
             self.settle().await;
+            self.with.save_confirmed().await?;
             self.failed.check_limit()?;
             self.with.check_junk()?;
+
+            let (done, of_query) = *self.with.shares.lock();
+            let whole = Span { from: self.gap.from, until: started_at };
             self.with.status_tracker.catch_up(|status| {
+                status.stage.advance(done + of_query * share_read(whole, top));
                 status.fetched += page.submitted;
                 status.reached = page.reached.or(status.reached);
             });

@@ -140,6 +140,14 @@ impl Plan {
         self.max_count
     }
 
+    /// With so many events, the answer to the next query is taken to be cut, and later queries cover its rest.
+    pub fn full_answer(&self) -> u64 {
+        match self.tasks.last() {
+            Some(Task { step: Step::Page { .. }, .. }) => self.max_count.max(MIN_CAP),
+            _ => u64::MAX,
+        }
+    }
+
     /// All events created since then were received.
     pub fn reached(&self) -> Option<u64> {
         if self.is_done() { Some(self.span.from) } else { self.reached }

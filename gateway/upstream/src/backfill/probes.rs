@@ -9,11 +9,11 @@ use nostr_gateway_pipeline::Span;
 use nostr_gateway_protocol::{Filter, PublicKey, kinds};
 
 /// 2020-11-01. Nostr has no older events, so a span without a beginning is split here first.
-pub(super) const NOSTR_EPOCH: u64 = 1_604_188_800;
+pub(crate) const NOSTR_EPOCH: u64 = 1_604_188_800;
 /// Relays are assumed to return at least this many events per filter.
 pub(crate) const MIN_CAP: u64 = 10;
 /// Kinds that relays show to all readers: notes first, then profiles, follows, reposts, reactions, articles.
-const PUBLIC_KINDS: [u16; 6] = [1, 0, 3, 6, 7, 30_023];
+pub(crate) const PUBLIC_KINDS: [u16; 6] = [1, 0, 3, 6, 7, 30_023];
 /// Keeps a probe within the length of a message.
 const MAX_KINDS: usize = 12;
 /// Kinds, and authors, that are requested one by one.

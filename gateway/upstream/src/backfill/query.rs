@@ -4,7 +4,7 @@ use nostr_gateway_protocol::{Event, Filter};
 
 use crate::{
     intake::IntakeBatch,
-    relays::{Answer, Connection, Fetched, Priority, RelayClientError},
+    relays::{Answer, Connection, Fetch, Fetched, RelayClientError},
 };
 
 /// Variants of a filter in a request that checks a result.
@@ -27,14 +27,12 @@ pub(super) fn filters_per_request(client: &Connection, filter: &Filter) -> usize
 
 /// Submits the events that `takes` accepts with this mark. An event may come more than once.
 pub(crate) async fn query(
-    client: &Connection,
+    mut fetch: Fetch<'_>,
     intake_batch: &mut IntakeBatch<'_>,
     mark: u64,
-    filters: &[Filter],
     mut takes: impl FnMut(&Event) -> bool,
 ) -> Result<Reply, RelayClientError> {
     intake_batch.make_room().await;
-    let mut fetch = client.fetch(filters, Priority::History);
     loop {
         match intake_batch.drain_while(fetch.next()).await? {
             Fetched::Event(event) if takes(&event) => intake_batch.send(event, mark).await,

@@ -11,25 +11,17 @@ use nostr_gateway_protocol::{
     Event, PublicKey,
     context::{self, MAX_ANSWERS, Want},
     kinds,
-    references::{self, Reference},
+    references::Reference,
 };
 
 use super::{
-    RelayContext, people,
+    people,
     session::{Failure, Session},
 };
 use crate::{backfill::BackfillError, intake::IntakeBatch};
 
 /// The number of answers for each target and kind.
 type AnswerCounts = HashMap<(Reference, u16), usize>;
-
-impl RelayContext {
-    /// Whether a deletion request names a stored event of its author. If the store fails, it counts as doing so.
-    pub async fn has_target(&self, request: &Event) -> bool {
-        let targets = self.stream.reader.referenced(references::of(request)).await;
-        targets.map_or(true, |targets| targets.all().any(|event| event.author == request.pubkey))
-    }
-}
 
 impl Session<'_> {
     /// Whether an event is where the stream would put it. What members have written in private counts as missing.

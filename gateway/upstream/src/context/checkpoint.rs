@@ -37,6 +37,12 @@ impl Checkpoint {
         Ok(Self { key, seq, old_notes_at, saved })
     }
 
+    /// Makes it that of the pass with another key.
+    pub fn move_to(&mut self, pass: QueryPartId) {
+        self.key = pass ^ OF_LOG;
+        self.saved.clear();
+    }
+
     pub async fn save(&mut self, relay: &UpstreamRelay) -> Result<(), StoreError> {
         let spans = Vec::from([self.seq, self.old_notes_at].map(|until| Span { from: 0, until }));
         if spans != self.saved {

@@ -123,7 +123,7 @@ impl Session<'_> {
             wants.sort_unstable();
             for filter in self.client.fit(&people::changes_of(people, None)) {
                 let mut received = Received::default();
-                let pager = Pager::new(self.client, &filter, span);
+                let pager = Pager::new(&self.batch, &filter, span);
                 let paged = self.read_pages(pager, usize::MAX, priority, &mut received).await;
                 self.admit_received(received, &wants).await?;
                 match paged {
@@ -146,8 +146,9 @@ impl Session<'_> {
         let bounded = |filter| Filter { since, limit: Some(MAX_ANSWERS as u64), ..filter };
         let filters = Vec::from_iter(context::filters(wants).into_iter().map(bounded));
         let mut received = Received::default();
-        let answer =
-            self.client.fetch(&filters, priority).for_each(|event| received.add(event)).await?;
+        let longest = self.largest_answer.load(Ordering::Relaxed).max(MIN_CAP as usize);
+        let fetch = self.batch.fetch(&filters, priority, longest as u64);
+        let answer = fetch.for_each(|event| received.add(event)).await?;
         received.events.sort_unstable_by_key(|event| event.id);
         received.events.dedup_by_key(|event| event.id);
         let count = received.events.len();
@@ -161,17 +162,18 @@ impl Session<'_> {
         // Counted per filter, because only that gives a lower bound for the relay's limit. The limit may also apply to
         // all filters together, so `is_cut` uses the total.
         let length = filters.iter().map(matches).max().unwrap_or(0).min(MAX_ANSWERS);
-        let longest =
-            self.largest_answer.fetch_max(length, Ordering::Relaxed).max(MIN_CAP as usize);
+        self.largest_answer.fetch_max(length, Ordering::Relaxed);
         let met: HashSet<Want> =
             received.events.iter().flat_map(context::names).map(Want::Event).collect();
         let has_all = wants.iter().all(|want| met.contains(want));
         let is_complete = has_all || answer == Answer::Complete { is_exhaustive: true };
-        let is_cut = received.bytes > MAX_RESPONSE_BYTES || count >= longest && !is_complete;
+        let exceeds_budget = answer == Answer::Partial(Cause::Cut) && count > 0;
+        let is_cut = received.bytes > MAX_RESPONSE_BYTES
+            || (count >= longest || exceeds_budget) && !is_complete;
         authors.extend(self.admit_received(received, wants).await?);
         match answer {
             Answer::Complete { .. } => {}
-            Answer::Partial(_) if has_all => {}
+            Answer::Partial(_) if has_all || exceeds_budget => {}
             Answer::Partial(cause) => self.unanswered(cause)?,
             Answer::Refused(cause) => {
                 self.unanswered(cause)?;
@@ -183,6 +185,10 @@ impl Session<'_> {
 
     /// Records a request that got no complete response. Fails if further requests would get none either.
     fn unanswered(&self, cause: Cause) -> Result<(), BackfillError> {
+        if cause == Cause::Cut {
+            return Err(cause.into());
+        }
+
         self.fail(Failure::Unanswered(cause.clone()));
         match cause {
             Cause::Silent(_) | Cause::RateLimited(_) => Err(cause.into()),
@@ -204,7 +210,7 @@ impl Session<'_> {
             for kind in filter.kinds.iter().flatten() {
                 let filter = Filter { kinds: Some(vec![*kind]), ..filter.clone() };
                 let mut received = Received::default();
-                let pager = Pager::new(self.client, &filter, span);
+                let pager = Pager::new(&self.batch, &filter, span);
                 let paged = self.read_pages(pager, MAX_ANSWERS, priority, &mut received).await;
                 authors.extend(self.admit_received(received, wants).await?);
                 match paged {
@@ -225,7 +231,7 @@ impl Session<'_> {
         received: &mut Received,
     ) -> Result<(), BackfillError> {
         for _ in 0..MAX_PAGES {
-            let mut fetch = self.client.fetch(&pager.filters(), priority);
+            let mut fetch = pager.fetch(priority);
             let answer = loop {
                 match fetch.next().await? {
                     Fetched::Event(event) if pager.record(&event) => received.add(event),
@@ -233,9 +239,10 @@ impl Session<'_> {
                     Fetched::End(answer) => break answer,
                 }
             };
+            let is_whole = matches!(answer, Answer::Complete { .. });
             let page = pager.advance(&Reply { answer, mismatched: fetch.mismatched() })?;
             let count = received.events.len();
-            let is_too_short_to_be_cut = count < MIN_CAP as usize && page.problem.is_none();
+            let is_too_short_to_be_cut = count < MIN_CAP as usize && is_whole;
             let is_enough = count >= max_events || received.bytes > MAX_RESPONSE_BYTES;
             if page.is_last || is_too_short_to_be_cut || is_enough {
                 break;

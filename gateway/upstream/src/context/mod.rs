@@ -17,6 +17,7 @@ mod note;
 mod pass;
 mod passes;
 mod people;
+mod refetch;
 mod session;
 mod stream;
 mod supervisor;
@@ -28,7 +29,7 @@ use std::{
     mem,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -45,7 +46,7 @@ pub use note::{Lead, Note};
 use passes::Passed;
 pub use stream::StreamContext;
 
-use crate::{publish::AnswerSelection, relay_query::RelayQuery};
+use crate::{progress::Stage, publish::AnswerSelection, relay_query::RelayQuery};
 
 /// Notes of this age get their context live.
 const LIVE_S: u64 = 7 * 86_400;
@@ -68,6 +69,8 @@ pub struct ContextStatus {
     /// Answers that were left out because their note has too many.
     pub over_limit: u64,
     pub problem: Option<String>,
+    #[serde(skip)]
+    pub stage: Stage,
 }
 
 /// The work for one relay. It outlives connections.
@@ -82,6 +85,8 @@ pub struct RelayContext {
     status: Mutex<ContextStatus>,
     /// The relay refuses requests that name certain notes or addresses, so these were left out.
     has_refused_values: AtomicBool,
+    /// The last entry of the journal for which the passes were repeated.
+    last_entry: AtomicU64,
     wake: Notify,
 }
 
@@ -147,6 +152,7 @@ impl RelayContext {
             passed: Mutex::default(),
             status: Mutex::default(),
             has_refused_values: AtomicBool::new(false),
+            last_entry: AtomicU64::new(0),
             wake: Notify::new(),
         }
     }

@@ -13,8 +13,16 @@ use nostr_gateway_protocol::{
 };
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{LIVE_S, Note, RelayContext, checkpoint::Checkpoint, late_notes::LateNotes};
-use crate::{backfill::LOOK_BACK_S, config::History, relay::UpstreamRelay, relay_query::QueryPart};
+use super::{
+    LIVE_S, Note, RelayContext,
+    checkpoint::Checkpoint,
+    late_notes::LateNotes,
+    refetch::{ContextRefetch, PendingRefetch},
+};
+use crate::{
+    backfill::LOOK_BACK_S, config::History, progress::share_read, relay::UpstreamRelay,
+    relay_query::QueryPart,
+};
 
 const PAGE: u64 = 1_000;
 /// Notes of one second, which a page cannot split.
@@ -46,12 +54,15 @@ pub(super) struct Depth {
 }
 
 /// Notes whose context is requested together.
+#[derive(Default)]
 pub(super) struct Batch {
     pub notes: Vec<Note>,
     /// If their context was requested before: since when it is missing.
     pub since: Option<u64>,
     /// Its bytes count against the quota for looking back.
     pub is_look_back: bool,
+    /// A lifted rule may have kept any part of its context away.
+    pub is_refetch: bool,
 }
 
 pub(super) struct Pass<'r> {
@@ -67,10 +78,13 @@ pub(super) struct Pass<'r> {
     /// An earlier pass began at `until`, and read the notes back to `from`.
     done: Option<Span>,
     pub checkpoint: Checkpoint,
+    refetch: ContextRefetch,
     /// `None` with `follow`, where too many relays would each read the log. The scan finds them instead.
     late_notes: Option<LateNotes<'r>>,
     /// The quota has not lasted for all old notes.
     has_skipped_old_notes: bool,
+    /// It has read notes since it was last saved.
+    is_changed: bool,
     /// The next page ends here; `None` at the end.
     pub until: Option<u64>,
 }
@@ -90,12 +104,24 @@ impl<'r> Pass<'r> {
             history => Some(history.since(started_at)),
         };
         let since = since.unwrap_or(started_at).max(part.filter.since.unwrap_or(0));
-        // The key includes the budget, so that a changed budget starts the pass over: evicted context may fit then.
-        let key = (part.part ^ OF_CONTEXT).wrapping_add(relay.source.budget_bytes() as QueryPartId);
+
+        // Up to 0.4.0, the key included the budget. Progress under that key goes on under the present one.
+        let key = part.part ^ OF_CONTEXT;
+        let mut saved_key = key;
         let mut saved = backfill.store.covered_spans(backfill.key.clone(), key).await?;
+        if saved.is_empty() {
+            saved_key = key.wrapping_add(relay.source.budget_bytes());
+            saved = backfill.store.covered_spans(backfill.key.clone(), saved_key).await?;
+        }
+
         // Ignores a span that ends in the future: it was saved while the clock was ahead.
         let done = saved.pop().filter(|done| done.until <= started_at);
-        let checkpoint = Checkpoint::load(relay, key, done, head).await?;
+        let mut checkpoint = Checkpoint::load(relay, saved_key, done, head).await?;
+        if saved_key != key {
+            checkpoint.move_to(key);
+        }
+        let refetch = ContextRefetch::load(relay, key, done.is_some()).await?;
+
         let mut late_notes = None;
         if let Some(done) = done
             && depth.finds_late_notes
@@ -116,8 +142,10 @@ impl<'r> Pass<'r> {
             head,
             done,
             checkpoint,
+            refetch,
             late_notes,
             has_skipped_old_notes: false,
+            is_changed: false,
         })
     }
 
@@ -125,13 +153,19 @@ impl<'r> Pass<'r> {
         self.part.part
     }
 
+    /// How much of its time it has read.
+    pub fn share(&self) -> f64 {
+        share_read(Span { from: self.since, until: self.started_at }, self.until.unwrap_or(0))
+    }
+
     /// Reads the next notes.
     pub async fn read(&mut self) -> Result<Vec<Batch>, StoreError> {
         let Some(until) = self.until else { return Ok(Vec::new()) };
+        self.is_changed = true;
         if let Some(late_notes) = self.late_notes.as_mut().filter(|late| late.has_more()) {
             let ids = late_notes.read().await?;
             let notes = self.notes_with_ids(ids).await?;
-            return Ok(vec![Batch { notes, since: None, is_look_back: false }]);
+            return Ok(vec![Batch { notes, ..Batch::default() }]);
         }
         let has_quota = self.relay.backfill.look_back_quota.left().await? > 0;
         self.has_skipped_old_notes |= !has_quota;
@@ -154,29 +188,43 @@ impl<'r> Pass<'r> {
         }
         self.continue_before(from);
         let notes = self.nameable(events).await?;
-        Ok(self.batches(notes, has_quota))
+        let batches = self.batches(notes, has_quota);
+        if !self.has_skipped_old_notes {
+            self.refetch.advance(self.until);
+        }
+        Ok(batches)
     }
 
     const fn asks_for_old_notes(&self) -> bool {
         self.depth.asks_for_old_notes && !self.has_skipped_old_notes
     }
 
+    fn pending_refetch(&self) -> Option<PendingRefetch> {
+        self.refetch.pending.filter(|_| !self.has_skipped_old_notes)
+    }
+
     fn scans_old_notes(&self) -> bool {
         self.asks_for_old_notes()
+            || self.pending_refetch().is_some()
             || self.depth.finds_late_notes && self.context.stream.is_following()
     }
 
-    /// Divides notes into those that are new to the relay, recent ones and old ones.
+    /// Divides notes into those that are new to the relay, those whose context is fetched again, and the other recent
+    /// and old ones.
     fn batches(&self, notes: Vec<(Seq, Note)>, has_quota: bool) -> Vec<Batch> {
         let looks_back = self.depth.looks_back && has_quota;
         let overlap = if looks_back { LOOK_BACK_S } else { OVERLAP_S };
         let mut new = Vec::new();
+        let mut again = Vec::new();
         let mut recent = Vec::new();
+        let refetch = self.pending_refetch();
         let mut old = Vec::new();
         for (seq, mut note) in notes {
             match self.done {
                 Some(done) if note.created_at >= done.from && seq <= self.checkpoint.seq => {
-                    if note.created_at.saturating_add(LIVE_S) >= done.until {
+                    if refetch.is_some_and(|refetch| note.created_at <= refetch.notes_until) {
+                        again.push(note);
+                    } else if note.created_at.saturating_add(LIVE_S) >= done.until {
                         recent.push(note);
                     } else if self.asks_for_old_notes() {
                         note.wants.retain(|want| matches!(want, Want::Answers(_)));
@@ -188,10 +236,18 @@ impl<'r> Pass<'r> {
         }
         let recent_since = self.done.map(|done| done.until.saturating_sub(overlap));
         let old_since = self.checkpoint.old_notes_at.saturating_sub(LOOK_BACK_S);
+        let again_since =
+            refetch.map(|refetch| refetch.since.min(old_since).min(recent_since.unwrap_or(0)));
         let mut batches = vec![
-            Batch { notes: new, since: None, is_look_back: false },
-            Batch { notes: recent, since: recent_since, is_look_back: looks_back },
-            Batch { notes: old, since: Some(old_since), is_look_back: true },
+            Batch { notes: new, ..Batch::default() },
+            Batch {
+                notes: recent,
+                since: recent_since,
+                is_look_back: looks_back,
+                is_refetch: false,
+            },
+            Batch { notes: again, since: again_since, is_look_back: true, is_refetch: true },
+            Batch { notes: old, since: Some(old_since), is_look_back: true, is_refetch: false },
         ];
         batches.retain(|batch| !batch.notes.is_empty());
         batches
@@ -268,9 +324,15 @@ impl<'r> Pass<'r> {
     /// Saves the progress, once it includes that of the earlier pass.
     pub async fn save(&mut self) -> Result<(), StoreError> {
         let from = self.until.map_or(self.since, |until| until.saturating_add(1));
-        if self.until.is_some() && self.done.is_some_and(|done| from > done.from) {
+        let is_behind = self.until.is_some() && self.done.is_some_and(|done| from > done.from);
+        if !std::mem::take(&mut self.is_changed) {
             return Ok(());
         }
+        self.refetch.save(self.relay).await?;
+        if is_behind {
+            return Ok(());
+        }
+
         if self.depth.finds_late_notes || self.done.is_none() {
             self.checkpoint.seq = self.head;
         }

@@ -14,7 +14,7 @@ use super::{
     checkpoint::Checkpoint,
     pass::{Depth, Pass, sent_replies},
 };
-use crate::relay::UpstreamRelay;
+use crate::{progress::Stage, relay::UpstreamRelay};
 
 /// How often the answers to old notes are requested. Less than a day, because sessions end at fixed intervals.
 const OLD_NOTES_INTERVAL_S: u64 = 23 * 3_600;
@@ -67,9 +67,14 @@ pub(super) struct Passes<'r> {
     relay: &'r UpstreamRelay,
     context: &'r RelayContext,
     running: Vec<Pass<'r>>,
+    /// Those that have ended, until they are saved.
+    ended: Vec<Pass<'r>>,
     started: HashSet<QueryPartId>,
-    /// When one last read a page.
+    /// When one last read a page, and when their progress was last saved.
     pub read_at: Instant,
+    pub saved_at: Instant,
+    /// The relay was asked about all notes up to here, but its answers are not confirmed.
+    asked: Option<Seq>,
     /// The relay was asked about all notes up to here, and the checkpoints do not say so yet.
     unsaved: Option<Seq>,
     save_at: Instant,
@@ -81,25 +86,30 @@ impl<'r> Passes<'r> {
             relay,
             context,
             running: Vec::new(),
+            ended: Vec::new(),
             started: HashSet::new(),
             read_at: Instant::now(),
+            saved_at: Instant::now(),
+            asked: None,
             unsaved: None,
             save_at: Instant::now(),
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.running.is_empty()
+        self.running.is_empty() && self.ended.is_empty()
     }
 
     /// Lets all passes begin again.
     pub fn restart(&mut self) {
         self.running.clear();
+        self.ended.clear();
         self.started.clear();
     }
 
     /// Makes the next passes find the notes that did not fit into the queue.
     pub fn find_lost_notes(&mut self) {
+        self.asked = None;
         self.unsaved = None;
         self.context.passed.lock().checkpoints.clear();
     }
@@ -129,19 +139,38 @@ impl<'r> Passes<'r> {
         newest.filter(|pass| pass.until >= Some(oldest))
     }
 
-    /// Drops the passes that have ended. `is_saved`: their progress is in the store.
-    pub fn advance(&mut self, is_saved: bool) {
+    /// Called after a pass has read a page.
+    pub fn advance(&mut self) {
         self.read_at = Instant::now();
-        for pass in self.running.extract_if(.., |pass| pass.until.is_none()) {
-            if is_saved {
-                self.context.passed.lock().record(&pass);
-            }
+        self.ended.extend(self.running.extract_if(.., |pass| pass.until.is_none()));
+
+        let count = self.started.len().max(1) as f64;
+        let left: f64 = self.running.iter().map(|pass| 1.0 - pass.share()).sum();
+        self.context.status.lock().stage.advance(1.0 - left / count);
+    }
+
+    /// Saves the progress if all requests were answered, and drops the passes that have ended.
+    pub async fn save(&mut self, is_answered: bool) -> Result<(), StoreError> {
+        self.saved_at = Instant::now();
+        let (mut ended, asked) = (std::mem::take(&mut self.ended), self.asked.take());
+        if self.running.is_empty() {
+            self.context.status.lock().stage = Stage::default();
         }
+        if !is_answered {
+            return Ok(());
+        }
+
+        self.unsaved = asked.or(self.unsaved);
+        for pass in self.running.iter_mut().chain(&mut ended) {
+            pass.save().await?;
+        }
+        ended.iter().for_each(|pass| self.context.passed.lock().record(pass));
+        Ok(())
     }
 
     /// Records that the relay was asked about all notes up to this log entry.
     pub const fn asked_until(&mut self, seq: Seq) {
-        self.unsaved = Some(seq);
+        self.asked = Some(seq);
     }
 
     /// When [`Self::save_if_due`] has something to do.

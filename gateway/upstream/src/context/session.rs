@@ -17,8 +17,9 @@ use tokio::{
 
 use super::{RelayContext, watched::Watched};
 use crate::{
+    backfill::BackfillError,
     relay::UpstreamRelay,
-    relays::{Cause, Connection},
+    relays::{Batch, Cause, Connection},
 };
 
 /// What a filter for a want looks like: events or answers, by id or by address.
@@ -53,6 +54,8 @@ pub(super) struct Session<'r> {
     pub relay: &'r UpstreamRelay,
     pub context: &'r RelayContext,
     pub client: &'r Connection,
+    /// All its requests share their evidence.
+    pub batch: Batch,
     /// The connection is that of the stream, which needs its subscriptions.
     pub is_shared: bool,
     pub watched: Mutex<Watched>,
@@ -87,6 +90,7 @@ impl<'r> Session<'r> {
             relay,
             context,
             client,
+            batch: client.batch(),
             is_shared,
             watched: Mutex::new(Watched::new(context.stream.is_following())),
             watched_changed: Notify::new(),
@@ -138,6 +142,12 @@ impl<'r> Session<'r> {
             *first = Some((failure, Instant::now() + delay));
         }
         self.context.wake.notify_one();
+    }
+
+    /// Whether progress may be saved: all requests so far have had whole answers.
+    pub async fn is_all_answered(&self) -> Result<bool, BackfillError> {
+        self.batch.confirm().await??;
+        Ok(!self.has_failed())
     }
 
     pub fn has_failed(&self) -> bool {

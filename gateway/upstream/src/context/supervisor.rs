@@ -1,15 +1,16 @@
 //! Gives the sessions of a relay their connection, and starts a new session when one ends.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::atomic::Ordering, time::Duration};
 
+use nostr_gateway_pipeline::refetch::Source;
 use nostr_gateway_sys::backoff::doubled;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{RelayContext, session::Session};
 use crate::{
     backfill::BackfillError,
-    relay::UpstreamRelay,
-    relays::{Connection, Purpose},
+    relay::{MAX_QUIET_CUTS, UpstreamRelay},
+    relays::{Cause, Connection, Purpose},
 };
 
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,7 +40,10 @@ impl RelayContext {
             let result = Box::pin(self.run_session(relay, main, &mut own, &mut failures)).await;
             self.pending.lock().has_work = true;
             if let Err(error) = result {
-                self.report_problem(relay, error.to_string());
+                let is_cut = matches!(error, BackfillError::Unanswered(Cause::Cut));
+                if !is_cut || failures >= MAX_QUIET_CUTS {
+                    self.report_problem(relay, error.to_string());
+                }
                 own.take_if(|own| {
                     own.is_closed() || !matches!(error, BackfillError::Unanswered(_))
                 });
@@ -63,10 +67,16 @@ impl RelayContext {
         Box::pin(Session::new(relay, self, client, true, 0).work_once()).await
     }
 
-    /// Repeats the passes as after a reconnect, which brings back what a ban has just removed.
-    pub(crate) fn look_back(&self) {
-        self.passed.lock().reconnected();
-        self.add(|pending| pending.has_gap = true);
+    /// Repeats the passes if the journal has new entries for this context. They read these themselves.
+    pub(crate) async fn read_journal(&self, relay: &UpstreamRelay) {
+        let source = Source::Context(relay.backfill.key.clone());
+        let entries =
+            relay.backfill.store.refetch_entries(source, self.last_entry.load(Ordering::Relaxed));
+        // The store logs why it fails, and the next session has new passes anyway.
+        if let Some(last) = entries.await.unwrap_or_default().last() {
+            self.last_entry.store(last.number, Ordering::Relaxed);
+            self.add(|pending| pending.has_gap = true);
+        }
     }
 
     /// Makes the passes wait for the backfill of a new main connection.

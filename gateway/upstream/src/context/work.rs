@@ -31,6 +31,8 @@ const RULES_INTERVAL: Duration = Duration::from_secs(10);
 /// How long new notes are collected for one batch of requests: normally, and during a backfill.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 const BACKFILL_BATCH_DELAY: Duration = Duration::from_secs(2);
+/// How long passes go on before their answers are confirmed.
+const MAX_UNSAVED_TIME: Duration = Duration::from_secs(10);
 
 impl Session<'_> {
     /// Requests all context that is wanted now.
@@ -105,16 +107,30 @@ impl Session<'_> {
             } else {
                 unix_now().saturating_sub(LIVE_S)
             };
-            let Some(pass) = passes.next(oldest) else { return Ok(backfilled) };
+            let Some(pass) = passes.next(oldest) else {
+                self.save_progress(passes).await?;
+                return Ok(backfilled);
+            };
             for batch in pass.read().await? {
                 self.bring_batch(batch).await?;
             }
-            let is_saved = !self.has_failed();
-            if is_saved {
-                pass.save().await?;
+            passes.advance();
+
+            // Short passes share one probe.
+            let is_due = passes.saved_at.elapsed() >= MAX_UNSAVED_TIME;
+            if is_due || self.batch.is_confirmed() {
+                self.save_progress(passes).await?;
             }
-            passes.advance(is_saved);
         }
+    }
+
+    /// Saves how far the passes and the new notes have come, unless a request has failed.
+    async fn save_progress(&self, passes: &mut Passes<'_>) -> Result<(), BackfillError> {
+        let is_answered = self.is_all_answered().await?;
+        if is_answered {
+            self.context.pending.lock().finish_taken();
+        }
+        Ok(passes.save(is_answered).await?)
     }
 
     /// Starts the passes that are due, and requests the context of new notes. Returns the backfilled queries.
@@ -143,24 +159,29 @@ impl Session<'_> {
         };
         passes.start(&backfilled).await?;
         let has_notes = !notes.is_empty();
-        self.bring(notes, None, Priority::Live).await?;
+        let (recent, old) = notes.into_iter().partition(Note::is_recent);
+        self.bring(recent, None, Priority::Live).await?;
+        self.bring(old, None, Priority::History).await?;
         self.retry_refused().await?;
         let forwarded = forwarded.iter().flat_map(|wants| wants.iter().cloned()).collect();
         let forwarded = self.missing(forwarded).await?;
         // Profiles go to index relays, which must get no subscriptions for other kinds.
         let has_notes_only = forwarded.iter().all(|want| person_of(want).is_none());
         self.bring_with_profiles(forwarded, None, has_notes_only, Priority::History).await?;
-        if !self.has_failed() {
-            let mut pending = context.pending.lock();
-            pending.finish_taken();
-            if has_notes && !pending.has_lost_notes {
-                passes.asked_until(told_until);
-            }
+        if has_notes && !context.pending.lock().has_lost_notes {
+            passes.asked_until(told_until);
         }
         Ok(backfilled)
     }
 
     async fn bring_batch(&self, batch: Batch) -> Result<(), BackfillError> {
+        // Index relays have no passes, so they are asked for profiles only this way.
+        if batch.is_refetch && self.context.stream.is_following() && self.relay.source.is_public() {
+            let people = self.people_of(&batch.notes).await?;
+            let profiles = people.into_iter().flat_map(people::wants_of).collect();
+            self.context.stream.discover(self.missing(profiles).await?);
+        }
+
         let before = self.transferred.load(Ordering::Relaxed);
         let brought = self.bring(batch.notes, batch.since, Priority::History).await;
         if batch.is_look_back {

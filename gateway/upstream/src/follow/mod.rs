@@ -91,6 +91,8 @@ pub struct StartFollow {
     pub follow_store: Arc<dyn FollowStore>,
     pub store: Arc<dyn UpstreamStore>,
     pub moderation: Arc<Moderation>,
+    /// Changes when relays may have to be read again.
+    pub lifted: watch::Receiver<u64>,
     pub context: Option<Arc<StreamContext>>,
     pub open: OpenRelay,
     /// Group for the tasks of the relays.

@@ -3,9 +3,15 @@
 
 mod publish;
 mod reconcile;
+mod requests;
 mod transfer;
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use nostr_gateway_pipeline::{
     EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target, sending::SendStore,
@@ -251,8 +257,25 @@ async fn connect_and_sync(
 ) -> Result<(), RelaySyncError> {
     let client = connect(parts, wanted, tasks).await?;
     let source = source(parts, wanted, counts);
-    let run = SyncRun { parts, wanted, counts, tasks, client, source, accepted: Mutex::default() };
-    let have = run.compare().await?;
+    let run = SyncRun {
+        parts,
+        wanted,
+        filter: &wanted.filter,
+        counts,
+        tasks,
+        client: &client,
+        source: &source,
+        accepted: &Mutex::default(),
+    };
+
+    // Requests go first, so that what they delete is not transferred. A rule against them must not cost the rest.
+    let (mut have, refusal) = match run.compare_requests().await {
+        Err(RelaySyncError::Closed(why)) => (Vec::new(), Some(why)),
+        have => (have?, None),
+    };
+    let requests = HashSet::<EventId>::from_iter(have.iter().copied());
+    have.extend(run.compare().await?.into_iter().filter(|id| !requests.contains(id)));
+
     let malformed = run.client.stats().malformed;
     if malformed > 0 {
         let reason = "invalid: the message is malformed or too long".to_owned();
@@ -272,7 +295,12 @@ async fn connect_and_sync(
         let values = pluralize(refused_values as u64, "value", "values");
         return Err(RelaySyncError::Incomplete(format!("it refuses {values} of the filter")));
     }
-    Ok(())
+    match refusal {
+        Some(why) => {
+            Err(RelaySyncError::Incomplete(format!("it refuses a request for deletions: {why}")))
+        }
+        None => Ok(()),
+    }
 }
 
 async fn connect(
@@ -299,6 +327,7 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
     IntakeSource {
         // The metrics count only the events of streams.
         intake: Intake::new(parts.ingest.clone(), Arc::default()),
+        reader: parts.reader.clone(),
         stream: SYNC_NAME.into(),
         url: wanted.url.as_str().trim_end_matches('/').into(),
         topics: wanted.topic.iter().cloned().collect(),
@@ -322,15 +351,18 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
 }
 
 /// One run, on an open connection.
+#[derive(Clone, Copy)]
 struct SyncRun<'r> {
     parts: &'r SyncServices,
     wanted: &'r SyncRequest,
+    /// What is compared now: the wanted events, or the requests to delete them.
+    filter: &'r Filter,
     counts: &'r SharedSyncCounts,
     tasks: &'r Tasks,
-    client: Connection,
-    source: IntakeSource,
+    client: &'r Connection,
+    source: &'r IntakeSource,
     /// Sent events that are not recorded yet.
-    accepted: Mutex<Vec<EventId>>,
+    accepted: &'r Mutex<Vec<EventId>>,
 }
 
 impl SyncRun<'_> {

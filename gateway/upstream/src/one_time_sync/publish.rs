@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Events that are read from the store at once.
-const IDS: usize = 200;
+pub(super) const IDS: usize = 200;
 /// Accepted events that are recorded in one commit.
 const MAX_UNSAVED: usize = 10_000;
 /// Events sent to the relay and not yet answered. The relay's own window is narrower at first.
@@ -123,7 +123,7 @@ impl SyncRun<'_> {
     }
 
     /// Reads the events that a relay may get. Local ones are sent only if the filter asks for their author.
-    async fn read(&self, ids: Vec<EventId>) -> Result<Vec<Arc<Event>>, StoreError> {
+    pub(super) async fn read(&self, ids: Vec<EventId>) -> Result<Vec<Arc<Event>>, StoreError> {
         let filter = Filter { limit: Some(ids.len() as u64), ids: Some(ids), ..Filter::default() };
         let relay = Role::Relay { gets_local: self.wanted.filter.authors.is_some() };
         self.parts

@@ -16,13 +16,16 @@ use crate::{
     relays::Cause,
 };
 
+/// How often paging goes back to what is confirmed, because the relay has cut an answer. The pauses take a minute.
+const MAX_CUTS: u32 = 6;
+
 impl SyncRun<'_> {
-    fn reconciler(&self) -> Reconciler<'_> {
-        let (reader, filter) = (&*self.parts.reader, &self.wanted.filter);
+    pub(super) fn reconciler(&self) -> Reconciler<'_> {
+        let (reader, filter) = (&*self.parts.reader, self.filter);
         let gets_local = self.wanted.local || filter.authors.is_some();
         Reconciler {
-            client: &self.client,
-            source: &self.source,
+            client: self.client,
+            source: self.source,
             reader,
             filter,
             gets_local,
@@ -31,8 +34,8 @@ impl SyncRun<'_> {
         }
     }
 
-    fn span(&self) -> Span {
-        let Filter { since, until, .. } = self.wanted.filter;
+    pub(super) fn span(&self) -> Span {
+        let Filter { since, until, .. } = *self.filter;
         Span { from: since.unwrap_or(0), until: until.unwrap_or(u64::MAX) }
     }
 
@@ -80,9 +83,9 @@ impl SyncRun<'_> {
         if is_stored {
             self.fetch(need, &mut listing).await?;
         }
-        let mut intake_batch = IntakeBatch::new(&self.source);
-        let filter = &self.wanted.filter;
-        let is_complete = listing.check(&self.client, &mut intake_batch, filter, is_stored).await;
+        let mut intake_batch = IntakeBatch::new(self.source);
+        let filter = self.filter;
+        let is_complete = listing.check(self.client, &mut intake_batch, filter, is_stored).await;
         intake_batch.drain().await;
         if is_complete? {
             Ok(())
@@ -107,7 +110,7 @@ impl SyncRun<'_> {
             // These may be from a failed reconciliation.
             (stats.missing_here, stats.withheld) = (0, 0);
         }
-        let (mut intake_batch, mut remote_ids) = (IntakeBatch::new(&self.source), HashSet::new());
+        let (mut intake_batch, mut remote_ids) = (IntakeBatch::new(self.source), HashSet::new());
         let paged = self.pages(&mut intake_batch, &mut remote_ids).await;
         // Events in flight count, however paging ended.
         intake_batch.drain().await;
@@ -124,17 +127,42 @@ impl SyncRun<'_> {
         intake_batch: &mut IntakeBatch<'_>,
         remote_ids: &mut HashSet<EventId>,
     ) -> Result<(), RelaySyncError> {
-        let is_stored = self.wanted.down && !self.wanted.dry_run;
         let only_sends = !self.wanted.down && !self.wanted.dry_run;
-        let mut pager = Pager::new(&self.client, &self.wanted.filter, self.span());
+        let mut rest = self.span();
+        let mut cuts = 0;
         loop {
-            let takes = |event: &Event| remote_ids.insert(event.id) && is_stored;
-            let page = match pager.next_page(intake_batch, 0, takes).await {
+            let until = rest.until;
+            match self.pages_of(&mut rest, intake_batch, remote_ids).await? {
+                Ok(()) => return Ok(()),
+                Err(Cause::Cut) if rest.until < until => cuts = 0,
+                Err(Cause::Cut) if cuts < MAX_CUTS => cuts += 1,
                 // An empty relay that greets each request answers like this. Sending needs no whole list.
-                Err(BackfillError::Unanswered(Cause::Notice(_))) if only_sends => return Ok(()),
+                Err(Cause::Notice(_)) if only_sends => return Ok(()),
+                Err(cause) => return Err(BackfillError::from(cause).into()),
+            }
+        }
+    }
+
+    /// Reads a span, and shortens it to what is not confirmed. The inner error is why a request got no whole answer.
+    async fn pages_of(
+        &self,
+        rest: &mut Span,
+        intake_batch: &mut IntakeBatch<'_>,
+        remote_ids: &mut HashSet<EventId>,
+    ) -> Result<Result<(), Cause>, RelaySyncError> {
+        let is_stored = self.wanted.down && !self.wanted.dry_run;
+        let batch = self.client.batch();
+        let mut pager = Pager::new(&batch, self.filter, *rest);
+        loop {
+            let takes =
+                |event: &Event| remote_ids.insert(event.id) && is_stored && self.accepts(event);
+            let page = match pager.next_page(intake_batch, 0, takes).await {
+                Err(BackfillError::Unanswered(cause)) => return Ok(Err(cause)),
                 page => page?,
             };
+            rest.until = page.reached.map_or(rest.until, |reached| reached.min(rest.until));
             self.counts.change().cut_seconds += page.cut_seconds.len() as u64;
+
             // The observer has counted them.
             intake_batch.take_settled();
             self.check_forged()?;
@@ -142,7 +170,7 @@ impl SyncRun<'_> {
                 return Err(RelaySyncError::TooMany);
             }
             if page.is_last {
-                return Ok(());
+                return Ok(batch.confirm().await?);
             }
         }
     }

@@ -33,8 +33,9 @@ impl SyncRun<'_> {
     }
 
     async fn fetch_some(&self, ids: Vec<EventId>) -> Result<Delivery, RelaySyncError> {
-        let mut intake_batch = IntakeBatch::new(&self.source);
-        let fetched = request_ids(&self.client, &mut intake_batch, ids, |_| true).await;
+        let mut intake_batch = IntakeBatch::new(self.source);
+        let fetched =
+            request_ids(self.client, &mut intake_batch, ids, |event| self.accepts(event)).await;
         // Events in flight count, however the request ended.
         intake_batch.drain().await;
         self.check_forged()?;

@@ -15,9 +15,10 @@ use tokio::{
 
 use super::{Signals, UpstreamRelay};
 use crate::{
-    backfill::{BackfillError, LOOK_BACK_S},
+    backfill::{Backfill, BackfillError, LOOK_BACK_S},
+    progress::Stage,
     relay_query::{QueryPart, RelayQuery},
-    relays::{Connection, RelayClientError},
+    relays::{Cause, Connection, RelayClientError},
 };
 
 /// The first delay after a failure; doubled after each further one.
@@ -27,6 +28,49 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a lasting connection looks back: for such queries, and at the whole history if that is due.
 const LOOK_BACK_INTERVAL_S: u64 = 86_400;
+/// A read budget is learned from a cut answer, so this many in a row are no problem.
+pub(crate) const MAX_QUIET_CUTS: u32 = 3;
+/// A query for posts takes about this many times as long as one for lists or deletions.
+const WEIGHT_OF_POSTS: f64 = 10.0;
+
+/// What is fetched next of a query.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Job {
+    /// Its last days, so that these come before the older events of other queries.
+    Newest,
+    Missed,
+    LookBack,
+}
+
+/// The backfill of one connection.
+struct BackfillRun<'r> {
+    relay: &'r UpstreamRelay,
+    signals: &'r Signals,
+    backfill: Backfill<'r>,
+    demand: watch::Receiver<RelayQuery>,
+    lifted: watch::Receiver<u64>,
+    /// Queries whose look-back is planned, and those whose context was started without a backfill.
+    begun: HashSet<QueryPartId>,
+    /// Queries that have no progress, and whose last days were not fetched yet.
+    fresh: HashSet<QueryPartId>,
+    /// Some of these may still wait for their evidence.
+    done: HashSet<QueryPartId>,
+    /// Queries that failed; they do not delay the others.
+    later: HashSet<QueryPartId>,
+    retry_at: Instant,
+    failures: u32,
+    /// A query was read since the last of them.
+    has_succeeded: bool,
+    /// The text of the last one, which is shown until nothing fails any more.
+    failure: Option<String>,
+    poll_at: Instant,
+    looked_back_at: u64,
+    is_busy: bool,
+    /// Completion is logged once for each time that there was something to fetch.
+    is_logged: bool,
+    /// Until the gateway has authenticated: what was complete before this connection.
+    earlier: Option<HashMap<QueryPartId, Vec<Span>>>,
+}
 
 impl UpstreamRelay {
     /// Returns when the connection is of no further use.
@@ -43,173 +87,138 @@ impl UpstreamRelay {
             // Live subscriptions first, so that no event is missed during the backfill.
             signals.ready().await;
         }
-        let mut demand = self.demand.clone();
-        let mut done: HashSet<QueryPartId> = HashSet::new();
-        // Queries that failed, and when they are retried; they do not delay the others.
-        let mut later: HashSet<QueryPartId> = HashSet::new();
-        let mut again = Instant::now();
-        let mut poll_at = Instant::now() + POLL_INTERVAL;
-        // Queries whose look-back is planned, and those whose context was started without a backfill.
-        let mut begun: HashSet<QueryPartId> = HashSet::new();
-        let mut looked_back_at = unix_now();
-        let mut lifted = self.source.intake.moderation().lifted();
-        let mut failures = 0;
-        // The text of the last one, which is shown until nothing fails any more.
-        let mut failure: Option<String> = None;
-        let mut is_busy = false;
-        // Completion is logged once for each time that there was something to fetch.
-        let mut is_logged = false;
-        // Until the gateway has authenticated: what was complete before this connection.
-        let mut earlier: Option<HashMap<QueryPartId, Vec<Span>>> = Some(HashMap::new());
+
+        let mut run = BackfillRun {
+            relay: self,
+            signals,
+            backfill: self.backfill_on(client),
+            demand: self.demand.clone(),
+            lifted: self.source.intake.refetch().lifted(),
+            begun: HashSet::new(),
+            fresh: HashSet::new(),
+            done: HashSet::new(),
+            later: HashSet::new(),
+            retry_at: Instant::now(),
+            failures: 0,
+            has_succeeded: false,
+            failure: None,
+            poll_at: Instant::now() + POLL_INTERVAL,
+            looked_back_at: unix_now(),
+            is_busy: false,
+            is_logged: false,
+            earlier: Some(HashMap::new()),
+        };
         loop {
-            if let Some(earlier) = earlier.take_if(|_| client.is_authenticated()) {
-                // The relay may have hidden events so far.
-                for (part, spans) in earlier {
-                    if let Ok(coverage) = self.backfill.coverage(part).await {
-                        coverage.lock().await.restore(spans);
-                    }
-                }
-                done.clear();
-                later.clear();
-                begun.clear();
+            if let Err(why) = run.step().await {
+                return why;
             }
-            let is_anonymous = earlier.is_some();
-            let RelayQuery { wanted, answered, .. } = demand.borrow_and_update().clone();
-            self.backfill.retain(&wanted);
-            self.begin_queries(&wanted, &answered, &mut begun).await;
-            let mut gaps = signals.take_gaps();
-            let is_daily = unix_now().abs_diff(looked_back_at) >= LOOK_BACK_INTERVAL_S;
-            let has_lifted_ban = lifted.has_changed().unwrap_or(false);
-            if is_daily || has_lifted_ban {
-                lifted.mark_unchanged();
-                let since = if is_daily {
-                    Some(mem::replace(&mut looked_back_at, unix_now()))
-                } else {
-                    None
-                };
-                gaps.extend(self.plan_look_backs(&wanted, since).await);
+        }
+    }
+}
+
+impl BackfillRun<'_> {
+    /// Does one job, or waits for one.
+    async fn step(&mut self) -> Result<(), RelayClientError> {
+        self.start_over_if_authenticated().await;
+        let RelayQuery { wanted, answered, .. } = self.demand.borrow_and_update().clone();
+        self.update(&wanted, &answered).await;
+
+        let unconfirmed = self.backfill.unconfirmed();
+        self.postpone(self.backfill.take_refuted());
+        let jobs = self.jobs(&wanted);
+        let next = jobs.iter().copied().find(|(query, _)| !self.later.contains(&query.part));
+        if self.has_succeeded && self.later.is_empty() && unconfirmed.is_empty() {
+            self.end_failures();
+        }
+        self.show_progress(&wanted, &jobs, next, unconfirmed.is_empty());
+
+        // One probe covers all queries that were read in a row.
+        let goes_on = next
+            .is_some_and(|(query, job)| job == Job::LookBack || !unconfirmed.contains(&query.part));
+        if !unconfirmed.is_empty() && !goes_on {
+            let confirmed = self.backfill.confirm().await;
+            return self.record_result(confirmed, unconfirmed);
+        }
+
+        if jobs.is_empty() && !self.is_logged && !wanted.is_empty() {
+            self.report_complete();
+        }
+        match next {
+            Some((query, job)) => {
+                let polled = self.relay.polled();
+                self.is_logged &= jobs.iter().all(|(query, _)| polled.contains(&query.part));
+                self.fetch(query, job).await
             }
-            if has_lifted_ban && let Some(context) = &self.source.context {
-                context.look_back();
-            }
-            let is_wanted = |part: &QueryPartId| wanted.iter().any(|wanted| wanted.part == *part);
-            done.retain(|part| is_wanted(part) && !gaps.contains(part));
-            later.retain(is_wanted);
-            self.fetched_once.lock().retain(is_wanted);
-            // What was missed comes before what may be late.
-            let (fetched, mut todo): (Vec<&QueryPart>, Vec<&QueryPart>) =
-                wanted.iter().partition(|wanted| done.contains(&wanted.part));
-            todo.extend(fetched.iter().filter(|wanted| self.backfill.must_look_back(wanted.part)));
-            self.status_tracker.catch_up(|status| {
-                status.parts = wanted.len();
-                status.done = wanted.len() - todo.len();
-            });
-            if todo.is_empty() && !is_logged && !wanted.is_empty() {
-                self.report_complete();
-                is_logged = true;
-            }
-            let Some(next) = todo.iter().find(|wanted| !later.contains(&wanted.part)) else {
-                // A sole subscription can be used for live events now.
-                is_busy = false;
-                signals.set_idle(true);
-                tokio::select! {
-                    () = changed(&mut demand) => {}
-                    () = signals.gap() => {}
-                    () = client.authenticated(), if is_anonymous => {}
-                    Ok(()) = lifted.changed() => lifted.mark_changed(),
-                    () = sleep_until(again), if !todo.is_empty() => later.clear(),
-                    // Queries without a live subscription are fetched again, even while others fail.
-                    () = sleep_until(poll_at) => {
-                        poll_at = Instant::now() + POLL_INTERVAL;
-                        // Read only now: a sole subscription opens only while nothing is fetched.
-                        let polled = self.polled();
-                        done.retain(|part| !polled.contains(part));
-                    }
-                }
-                continue;
-            };
-            if !mem::replace(&mut is_busy, true) {
-                signals.set_fetched_at(unix_now());
-            }
-            signals.set_idle(false);
-            let polled = self.polled();
-            is_logged &= todo.iter().all(|wanted| polled.contains(&wanted.part));
-            if let Some(earlier) = &mut earlier {
-                earlier.retain(|part, _| is_wanted(part));
-                if let Ok(coverage) = self.backfill.coverage(next.part).await {
-                    let spans = coverage.lock().await.spans();
-                    earlier.entry(next.part).or_insert(spans);
-                }
-            }
-            let backfill = self.backfill_on(client);
-            let is_looking_back = done.contains(&next.part);
-            // Boxed, because most of the time there is nothing to fetch.
-            let fetching = Box::pin(async {
-                if is_looking_back {
-                    backfill.look_back(next).await
-                } else {
-                    backfill.part(next).await
-                }
-            });
-            let fetched = tokio::select! {
-                fetched = fetching => fetched,
-                () = until_unwanted(&mut demand, next) => continue,
-                () = client.authenticated(), if is_anonymous => continue,
-            };
-            match fetched {
-                Ok(()) => {
-                    done.insert(next.part);
-                    self.fetched_once.lock().insert(next.part);
-                    if let Some(context) = self.source.context.as_ref().filter(|_| next.has_posts())
-                    {
-                        context.mark_backfilled(next.part);
-                    }
-                    if self.polled.lock().contains(&next.part) {
-                        // Counted from the end, so that a sole subscription is live in between.
-                        poll_at = Instant::now() + POLL_INTERVAL;
-                    }
-                    if later.is_empty() {
-                        failures = 0;
-                        self.status_tracker.catch_up(|status| {
-                            status.trouble.take_if(|trouble| Some(&*trouble) == failure.as_ref());
-                            status.gap.take_if(|gap| Some(&*gap) == failure.as_ref());
-                        });
-                    }
-                }
-                Err(BackfillError::Client(why)) if client.is_closed() => return why,
-                Err(BackfillError::Misbehaved(why)) if self.source.taken.is_mostly_forged() => {
-                    return RelayClientError::Misbehaved(why);
-                }
-                Err(error) => {
-                    if later.is_empty() {
-                        failures += 1;
-                    }
-                    let pause = doubled(MIN_BACKOFF, failures - 1, MAX_BACKOFF);
-                    again = Instant::now() + pause;
-                    later.insert(next.part);
-                    self.report_failure(&error, pause);
-                    failure = Some(error.to_string());
-                }
+            None => {
+                self.wait(!jobs.is_empty()).await;
+                Ok(())
             }
         }
     }
 
-    /// Prepares the queries that are new on this connection. If the store fails, the next call tries again.
-    async fn begin_queries(
-        &self,
-        wanted: &[QueryPart],
-        answered: &[QueryPart],
-        begun: &mut HashSet<QueryPartId>,
-    ) {
-        begun.retain(|part| wanted.iter().chain(answered).any(|query| query.part == *part));
-        for query in wanted {
-            if !begun.contains(&query.part) && self.backfill.plan_reconnect(query).await.is_ok() {
-                begun.insert(query.part);
+    /// The relay may have hidden events so far.
+    async fn start_over_if_authenticated(&mut self) {
+        let client = self.backfill.client;
+        let Some(earlier) = self.earlier.take_if(|_| client.is_authenticated()) else { return };
+        self.backfill = self.relay.backfill_on(client);
+        for (part, spans) in earlier {
+            if let Ok(coverage) = self.relay.backfill.coverage(part).await {
+                coverage.lock().await.restore(spans);
             }
         }
-        let Some(context) = &self.source.context else { return };
+        self.done.clear();
+        self.later.clear();
+        self.begun.clear();
+    }
+
+    /// Takes in the present queries, their gaps, and what they must read again.
+    async fn update(&mut self, wanted: &[QueryPart], answered: &[QueryPart]) {
+        self.relay.backfill.retain(wanted);
+        self.begin_queries(wanted, answered).await;
+
+        let mut gaps = self.signals.take_gaps();
+        // Gaps that wait for their evidence were read under the former rules, and must be saved first.
+        if self.backfill.unconfirmed().is_empty() {
+            let is_daily = unix_now().abs_diff(self.looked_back_at) >= LOOK_BACK_INTERVAL_S;
+            let has_lifted = self.lifted.has_changed().unwrap_or(false);
+            if is_daily || has_lifted {
+                self.lifted.mark_unchanged();
+                let since = is_daily.then(|| mem::replace(&mut self.looked_back_at, unix_now()));
+                gaps.extend(self.plan_look_backs(wanted, since).await);
+            }
+            if has_lifted && let Some(context) = &self.relay.source.context {
+                context.read_journal(self.relay).await;
+            }
+        }
+
+        let is_wanted = |part: &QueryPartId| wanted.iter().any(|wanted| wanted.part == *part);
+        self.done.retain(|part| is_wanted(part) && !gaps.contains(part));
+        self.later.retain(is_wanted);
+        self.fresh.retain(is_wanted);
+        self.relay.fetched_once.lock().retain(is_wanted);
+        if let Some(earlier) = &mut self.earlier {
+            earlier.retain(|part, _| is_wanted(part));
+        }
+    }
+
+    /// Prepares the queries that are new on this connection. If the store fails, the next call tries again.
+    async fn begin_queries(&mut self, wanted: &[QueryPart], answered: &[QueryPart]) {
+        self.begun.retain(|part| wanted.iter().chain(answered).any(|query| query.part == *part));
+        let has_groups = wanted.iter().filter(|query| query.has_posts_of_group()).count() > 1;
+        for query in wanted {
+            if !self.begun.contains(&query.part)
+                && let Ok(has_progress) = self.relay.backfill.plan_reconnect(query).await
+            {
+                self.begun.insert(query.part);
+                if has_groups && query.has_posts_of_group() && !has_progress {
+                    self.fresh.insert(query.part);
+                }
+            }
+        }
+
+        let Some(context) = &self.relay.source.context else { return };
         for QueryPart { part, .. } in answered {
-            if begun.insert(*part) {
+            if self.begun.insert(*part) {
                 context.mark_backfilled(*part);
             }
         }
@@ -222,25 +231,203 @@ impl UpstreamRelay {
         wanted: &[QueryPart],
         polled_since: Option<u64>,
     ) -> Vec<QueryPartId> {
-        let polled = self.polled();
+        let polled = self.relay.polled();
         let span = polled_since
             .map(|since| Span { from: since.saturating_sub(LOOK_BACK_S), until: unix_now() });
         let mut parts = Vec::new();
         for query in wanted {
             let span = if polled.contains(&query.part) { span } else { None };
             // The store logs why it fails.
-            let _ = self.backfill.plan_look_back(query, span).await;
-            if self.backfill.must_look_back(query.part) {
+            let _ = self.relay.backfill.plan_look_back(query, span).await;
+            if self.relay.backfill.must_look_back(query.part) {
                 parts.push(query.part);
             }
         }
         parts
     }
 
-    fn report_complete(&self) {
-        let (stream, url) = (&*self.source.stream, &*self.source.url);
+    /// One job for each query that is not complete, in order. What was missed comes before what may be late.
+    fn jobs<'w>(&self, wanted: &'w [QueryPart]) -> Vec<(&'w QueryPart, Job)> {
+        let job_of = |part: QueryPartId| match self.done.contains(&part) {
+            false if self.fresh.contains(&part) => Some(Job::Newest),
+            false => Some(Job::Missed),
+            true if self.backfill.has_looked_back(part) => None,
+            true => self.relay.backfill.must_look_back(part).then_some(Job::LookBack),
+        };
+        let mut jobs =
+            Vec::from_iter(wanted.iter().filter_map(|query| Some((query, job_of(query.part)?))));
+
+        // Queries keep their order otherwise, because other relays may wait for the lists among them.
+        let last_newest = jobs.iter().rposition(|(_, job)| *job == Job::Newest).unwrap_or(0);
+        if let Some(first) = jobs.get_mut(..=last_newest) {
+            first.sort_by_key(|(query, job)| *job == Job::Missed && query.has_posts_of_group());
+        }
+        jobs.sort_by_key(|(_, job)| *job == Job::LookBack);
+        jobs
+    }
+
+    fn show_progress(
+        &self,
+        wanted: &[QueryPart],
+        jobs: &[(&QueryPart, Job)],
+        next: Option<(&QueryPart, Job)>,
+        is_confirmed: bool,
+    ) {
+        let weight = |query: &QueryPart| if query.has_posts() { WEIGHT_OF_POSTS } else { 1.0 };
+        let total = wanted.iter().map(weight).sum::<f64>().max(1.0);
+        let share = 1.0 - jobs.iter().map(|(query, _)| weight(query)).sum::<f64>() / total;
+        let current = next.filter(|(_, job)| *job == Job::Missed);
+        self.backfill.set_shares(share, current.map_or(0.0, |(query, _)| weight(query) / total));
+
+        let open = jobs.len().max(usize::from(!is_confirmed));
+        self.relay.status_tracker.catch_up(|status| {
+            status.parts = wanted.len();
+            status.done = wanted.len().saturating_sub(open);
+            if open == 0 {
+                status.stage = Stage::default();
+            } else {
+                status.stage.advance(share);
+            }
+        });
+    }
+
+    /// Waits until there may be something to do.
+    async fn wait(&mut self, has_failed_jobs: bool) {
+        // A sole subscription can be used for live events now.
+        self.is_busy = false;
+        self.signals.set_idle(true);
+
+        tokio::select! {
+            () = changed(&mut self.demand) => {}
+            () = self.signals.gap() => {}
+            () = self.backfill.client.authenticated(), if self.earlier.is_some() => {}
+            Ok(()) = self.lifted.changed() => self.lifted.mark_changed(),
+            () = sleep_until(self.retry_at), if has_failed_jobs => self.later.clear(),
+            // Queries without a live subscription are fetched again, even while others fail.
+            () = sleep_until(self.poll_at) => {
+                self.poll_at = Instant::now() + POLL_INTERVAL;
+                // Read only now: a sole subscription opens only while nothing is fetched.
+                let polled = self.relay.polled();
+                self.done.retain(|part| !polled.contains(part));
+            }
+        }
+    }
+
+    async fn fetch(&mut self, query: &QueryPart, job: Job) -> Result<(), RelayClientError> {
+        if !mem::replace(&mut self.is_busy, true) {
+            self.signals.set_fetched_at(unix_now());
+        }
+        self.signals.set_idle(false);
+        if let Some(earlier) = &mut self.earlier
+            && let Ok(coverage) = self.relay.backfill.coverage(query.part).await
+        {
+            let spans = coverage.lock().await.spans();
+            earlier.entry(query.part).or_insert(spans);
+        }
+
+        let backfill = &self.backfill;
+        // Boxed, because most of the time there is nothing to fetch.
+        let fetching = Box::pin(async {
+            match job {
+                Job::Newest => backfill.newest(query).await,
+                Job::Missed => backfill.part(query).await,
+                Job::LookBack => backfill.look_back(query).await,
+            }
+        });
+        let fetched = tokio::select! {
+            fetched = fetching => fetched,
+            () = until_unwanted(&mut self.demand, query) => return Ok(()),
+            () = backfill.client.authenticated(), if self.earlier.is_some() => return Ok(()),
+        };
+
+        self.fresh.remove(&query.part);
+        if fetched.is_ok() {
+            if job != Job::Newest {
+                self.record_fetched(query);
+            }
+            return Ok(());
+        }
+
+        // This lets the next query begin with a batch that has not failed.
+        self.record_result(fetched, vec![query.part])?;
+        let _ = self.backfill.confirm().await;
+        Ok(())
+    }
+
+    /// Others go on with its events at once. Only its progress waits for the evidence.
+    fn record_fetched(&mut self, query: &QueryPart) {
+        self.has_succeeded = true;
+        self.done.insert(query.part);
+        self.relay.fetched_once.lock().insert(query.part);
+        if let Some(context) = self.relay.source.context.as_ref().filter(|_| query.has_posts()) {
+            context.mark_backfilled(query.part);
+        }
+        if self.relay.polled.lock().contains(&query.part) {
+            // Counted from the end, so that a sole subscription is live in between.
+            self.poll_at = Instant::now() + POLL_INTERVAL;
+        }
+    }
+
+    /// Schedules these queries again after a failure.
+    fn record_result(
+        &mut self,
+        result: Result<(), BackfillError>,
+        parts: Vec<QueryPartId>,
+    ) -> Result<(), RelayClientError> {
+        let error = match result {
+            Ok(()) => return Ok(()),
+            Err(BackfillError::Client(why)) if self.backfill.client.is_closed() => return Err(why),
+            Err(BackfillError::Misbehaved(why)) if self.relay.source.taken.is_mostly_forged() => {
+                return Err(RelayClientError::Misbehaved(why));
+            }
+            Err(error) => error,
+        };
+
+        if self.later.is_empty() {
+            self.failures += 1;
+        }
+        let pause = doubled(MIN_BACKOFF, self.failures.saturating_sub(1), MAX_BACKOFF);
+        self.retry_at = Instant::now() + pause;
+        self.has_succeeded = false;
+        self.postpone(parts);
+
+        if !matches!(error, BackfillError::Unanswered(Cause::Cut)) || self.failures > MAX_QUIET_CUTS
+        {
+            let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
+            let (why, pause_s) = (error.to_string(), pause.as_secs());
+            tracing::warn!(stream, url, why, pause_s, "backfill failed; retrying");
+            self.relay.status_tracker.report_gap(why.clone());
+            self.failure = Some(why);
+        }
+        if matches!(&error, BackfillError::Unanswered(cause) if cause.demands_access()) {
+            let demand = self.demand.borrow().clone();
+            let mut of_events = demand.wanted.iter().filter(|query| query.concerning.is_none());
+            let is_locked_out = of_events.all(|query| self.later.contains(&query.part));
+            self.relay.status_tracker.catch_up(|status| status.is_locked_out = is_locked_out);
+        }
+        Ok(())
+    }
+
+    fn postpone(&mut self, parts: Vec<QueryPartId>) {
+        self.done.retain(|part| !parts.contains(part));
+        self.later.extend(parts);
+    }
+
+    fn end_failures(&mut self) {
+        self.failures = 0;
+        let Some(failure) = self.failure.take() else { return };
+        self.relay.status_tracker.catch_up(|status| {
+            status.trouble.take_if(|trouble| *trouble == failure);
+            status.gap.take_if(|gap| *gap == failure);
+            status.is_locked_out = false;
+        });
+    }
+
+    fn report_complete(&mut self) {
+        self.is_logged = true;
+        let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
         let mut summary = None;
-        self.status_tracker.catch_up(|status| {
+        self.relay.status_tracker.catch_up(|status| {
             status.completed_at = Some(unix_now());
             let way = status.way.as_deref().unwrap_or("nothing").to_owned();
             summary = status.crowded_at.is_none().then_some((way, status.fetched));
@@ -248,13 +435,6 @@ impl UpstreamRelay {
         if let Some((way, fetched)) = summary {
             tracing::info!(stream, url, way, fetched, "backfill complete");
         }
-    }
-
-    fn report_failure(&self, error: &BackfillError, pause: Duration) {
-        let (stream, url) = (&*self.source.stream, &*self.source.url);
-        let (why, pause_s) = (error.to_string(), pause.as_secs());
-        tracing::warn!(stream, url, why, pause_s, "backfill failed; retrying");
-        self.status_tracker.report_gap(why);
     }
 }
 

@@ -5,6 +5,7 @@
 //! backfill, and requests the events from the time in between when it opens again.
 
 mod progress;
+mod quiet;
 mod refusals;
 
 use std::{collections::HashSet, future::poll_fn, task::Poll, time::Duration};
@@ -29,6 +30,7 @@ use crate::{
     relay_query::{RelayQuery, is_broad},
     relays::{Connection, Diagnosis, RelayClientError, Reply, RequestLimits, Subscription},
 };
+use quiet::{Signs, Test};
 use refusals::{Refusal, describe};
 
 /// Subscriptions, unless the connection has room for fewer.
@@ -37,8 +39,10 @@ const SUBSCRIPTIONS: usize = 6;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(240);
 /// A sole subscription also requests events from this long before the backfill started, in seconds.
 const OVERLAP: u64 = 60;
+
 /// One live subscription.
 struct Open {
+    id: u64,
     subscription: Subscription,
     /// Without `limit`.
     filters: Vec<(QueryPartId, Filter)>,
@@ -52,6 +56,7 @@ struct Open {
     is_silent: bool,
     /// EOSE was received.
     is_live: bool,
+    signs: Signs,
 }
 
 #[allow(
@@ -61,6 +66,7 @@ struct Open {
 enum LiveEvent {
     Reply(usize, Option<Reply>),
     Diagnosed(Refusal, Result<Diagnosis, RelayClientError>),
+    Tested(Test),
     /// The queries have changed, or the limits of the relay.
     Demand,
     /// The sole subscription is needed for the backfill.
@@ -92,6 +98,9 @@ struct LiveSubscriptions<'a> {
     renewals: u32,
     /// Runs beside the reading of the other subscriptions, whose events would otherwise block its answers.
     diagnosis: Option<BoxFuture<'a, LiveEvent>>,
+    /// That of a quiet subscription, which runs in the same way.
+    test: Option<BoxFuture<'a, LiveEvent>>,
+    tests: u32,
     /// Queries that get their own subscriptions, because a relay that refuses one closes the other filters, too.
     apart: HashSet<QueryPartId>,
     /// The limits that the open subscriptions were made for.
@@ -119,6 +128,8 @@ impl UpstreamRelay {
             quiet_retries: 0,
             renewals: 0,
             diagnosis: None,
+            test: None,
+            tests: 0,
             apart: HashSet::new(),
             limits: client.limits(),
             limits_changed: client.relay().limits_changed(),
@@ -173,6 +184,7 @@ impl LiveSubscriptions<'_> {
                     LiveEvent::Diagnosed(refusal, diagnosis) => {
                         self.diagnosed(refusal, diagnosis.unwrap_or(Diagnosis::Unknown));
                     }
+                    LiveEvent::Tested(test) => self.tested(test).await,
                     // A learned limit may have ended.
                     LiveEvent::Clock
                         if self.limits != self.client.limits() && self.may_subscribe() =>
@@ -203,7 +215,8 @@ impl LiveSubscriptions<'_> {
         let unanswered = self.open.iter().filter(|open| !open.answered);
         let answer = unanswered.filter_map(|open| open.subscription.answer_deadline()).min();
         let renewal = self.open.iter().filter_map(|open| self.renewal_time(open)).min();
-        let deadline = [answer, renewal, self.again].into_iter().flatten().min();
+        let test = self.open.iter().filter_map(|open| self.test_time(open)).min();
+        let deadline = [answer, renewal, test, self.again].into_iter().flatten().min();
         let deadline = deadline.map_or(self.checkpoint, |at| at.min(self.checkpoint));
         let is_shared = has_sole_subscription(self.client) && !self.open.is_empty();
         let signals = self.signals;
@@ -219,6 +232,7 @@ impl LiveSubscriptions<'_> {
         });
         let (diagnosis, limits_changed) =
             (OptionFuture::from(self.diagnosis.as_mut()), &mut self.limits_changed);
+        let test = OptionFuture::from(self.test.as_mut());
         self.intake_batch
             .drain_until_failure(async {
                 tokio::select! {
@@ -227,6 +241,8 @@ impl LiveSubscriptions<'_> {
                     Some(diagnosed) = diagnosis => diagnosed,
                     Ok(()) = limits_changed.changed() => LiveEvent::Demand,
                     (at, reply) = next => LiveEvent::Reply(at, reply),
+                    // After the replies, so that an event that has just come does not seem to be missed.
+                    Some(tested) = test => tested,
                     () = signals.busy(), if is_shared => LiveEvent::Needed,
                     () = sleep_until(deadline) => LiveEvent::Clock,
                 }
@@ -244,12 +260,13 @@ impl LiveSubscriptions<'_> {
         match reply {
             Reply::Event(event) => {
                 self.relay.status_tracker.record_event();
+                self.open[at].signs.record_event(&event);
                 let open = &self.open[at];
                 // Some relays never send an EOSE.
                 let is_new = open.is_live
                     || event.created_at >= open.new_from
                     || open.opened.elapsed() >= self.client.answer_timeout();
-                let mut takers = wanted.wanted.iter().filter(|wanted| wanted.accepts(&event));
+                let mut takers = wanted.wanted.iter().filter(|wanted| wanted.takes(&event));
                 // Queries without history get no stored events.
                 if takers.any(|wanted| is_new || wanted.history != History::None) {
                     self.pending.sent(self.mark);
@@ -271,16 +288,23 @@ impl LiveSubscriptions<'_> {
                 self.quiet_retries = 0;
                 self.renewals = 0;
             }
-            self.relay.status_tracker.serves();
+            if self.open.iter().all(|open| !open.signs.is_ignored) {
+                self.relay.status_tracker.serves();
+            }
             self.signals.set_ready();
         } else if self.again.is_some() && self.has_live() {
             self.relay.status_tracker.serves_in_part(None);
         }
     }
 
-    /// Whether any subscription returns live events.
+    /// Whether any subscription returns live events, other than the requests to delete them.
     fn has_live(&self) -> bool {
-        self.open.iter().any(|open| open.is_live)
+        let demand = self.relay.demand.borrow();
+        let is_of_events = |(part, _): &(QueryPartId, Filter)| {
+            demand.wanted.iter().any(|query| query.part == *part && query.concerning.is_none())
+        };
+        let mut working = self.open.iter().filter(|open| open.is_live && !open.signs.is_ignored);
+        working.any(|open| open.filters.iter().any(is_of_events))
     }
 
     /// Reports something that is unavailable. The planner must keep a relay that serves the rest.
@@ -370,6 +394,7 @@ impl LiveSubscriptions<'_> {
             // are missing; a time that is not recorded as complete is requested again.
             let since = unix_now();
             let open = Open {
+                id: rand::random(),
                 subscription,
                 filters: group,
                 opened: Instant::now(),
@@ -378,6 +403,7 @@ impl LiveSubscriptions<'_> {
                 answered: false,
                 is_silent: false,
                 is_live: false,
+                signs: Signs::new(since),
             };
             self.open.push(open);
         }
@@ -403,6 +429,7 @@ impl LiveSubscriptions<'_> {
             self.refused(describe(&cause));
         }
         self.renew_unfinished(now);
+        self.start_due_test(now);
         if self.checkpoint <= Instant::now() {
             self.checkpoint = Instant::now() + CHECKPOINT_INTERVAL;
             self.pending.ended(self.mark, Some(Span { from: 0, until: self.caught_up_at }));

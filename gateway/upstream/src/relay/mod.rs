@@ -38,6 +38,7 @@ use super::{
     seen::SeenEvents,
 };
 use crate::context::RelayContext;
+pub(crate) use backfill::MAX_QUIET_CUTS;
 use backfill_limit::BackfillLimit;
 use signals::Signals;
 pub use visit::VisitError;
@@ -118,6 +119,7 @@ impl UpstreamRelay {
         Arc::new(Self {
             source: IntakeSource {
                 intake,
+                reader: reader.clone(),
                 stream,
                 url,
                 target: if local { Target::FETCHED } else { Target::Topics(topics.clone()) },
@@ -250,12 +252,7 @@ impl UpstreamRelay {
     }
 
     fn backfill_on<'a>(&'a self, client: &'a Connection) -> Backfill<'a> {
-        Backfill {
-            client,
-            source: &self.source,
-            backfill: &self.backfill,
-            status_tracker: &self.status_tracker,
-        }
+        Backfill::new(client, &self.source, &self.backfill, &self.status_tracker)
     }
 
     /// Never returns.

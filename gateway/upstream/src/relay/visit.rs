@@ -72,12 +72,18 @@ impl UpstreamRelay {
                 {
                     self.status_tracker.report_gap(cause.to_string());
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    // The earlier queries keep their progress, if the relay still answers.
+                    let _ = backfill.confirm().await;
+                    return Err(error);
+                }
             }
         }
         for part in fetched {
             backfill.look_back(part).await?;
         }
+        backfill.confirm().await?;
+
         match &self.source.context {
             Some(context) => context.visit(self, client).await,
             None => Ok(()),

@@ -248,7 +248,8 @@ impl RemoteRelay {
         let is_read = limits.document == Document::Read;
         let expires_at = Instant::now() + if is_read { DOCUMENT_TTL } else { DOCUMENT_RETRY_AFTER };
         self.connections.state.lock().document = Some((limits.clone(), expires_at));
-        self.pacing.set_software(limits.software.as_deref());
+        let has_path = self.url.matches('/').count() > 2;
+        self.pacing.set_software(limits.software.as_deref(), has_path);
     }
 
     fn notice_reader(self: &Arc<Self>) -> NoticeReader {

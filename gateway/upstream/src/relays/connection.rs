@@ -4,12 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_protocol::Filter;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     Access, NegError, NegSession, Priority, Purpose, RelayClientError, RelayClientStats,
     RemoteLimits, RemoteRelay, RequestLimits, Unavailable, is_rate_limit,
-    limits::Fitted,
+    known_events::LatestEvent,
+    limits::{Fitted, GUESS_TTL, LIMIT_TTL, Limit},
     link::{Client, Link},
     pacing::{Lane, Ticket},
     remote::Treatment,
@@ -24,6 +25,7 @@ struct Lease {
     relay: Arc<RemoteRelay>,
     link: Arc<Link>,
     treatment: Arc<Mutex<Treatment>>,
+    latest_event: Arc<Mutex<LatestEvent>>,
     purpose: Purpose,
     is_guest: bool,
     is_owner: bool,
@@ -57,7 +59,19 @@ impl Lease {
         if purpose == Purpose::Command {
             treatment.lock().refused_sends.end_pause();
         }
-        Self { relay, link, treatment, purpose, is_guest: access.is_guest, is_owner: false }
+
+        // A probe must not tie private work to other work.
+        let latest_event =
+            if access.is_private { Arc::default() } else { treatment.lock().latest_event.clone() };
+        Self {
+            relay,
+            link,
+            treatment,
+            latest_event,
+            purpose,
+            is_guest: access.is_guest,
+            is_owner: false,
+        }
     }
 }
 
@@ -129,7 +143,8 @@ impl Connection {
 
     /// When a request could be sent, if no other waits.
     pub fn next_request_at(&self) -> Instant {
-        self.relay().pacing.due(self.request_ticket(Priority::Live, 1))
+        let in_turn = self.relay().pacing.due(self.request_ticket(Priority::Live, 1));
+        in_turn.max(self.relay().reading_due(Priority::Live))
     }
 
     /// How long the relay may take for an answer.
@@ -224,6 +239,10 @@ impl Connection {
         &self.0.treatment
     }
 
+    pub(super) fn latest_event(&self) -> &Mutex<LatestEvent> {
+        &self.0.latest_event
+    }
+
     pub(super) fn purpose(&self) -> Purpose {
         self.0.purpose
     }
@@ -233,12 +252,35 @@ impl Connection {
         Ticket { lane: Lane::Requests, priority, guest_filters }
     }
 
-    /// Waits until the relay's rate limit allows a message. Fails if the connection ends first.
+    /// Waits until the relay's limits allow a message. Fails if the connection ends first.
     pub(super) async fn wait_for_turn(&self, ticket: Ticket) -> Result<(), RelayClientError> {
+        let relay = self.relay();
+        let waiting = async {
+            while ticket.lane == Lane::Requests
+                && let due = relay.reading_due(ticket.priority)
+                && due > Instant::now()
+            {
+                sleep_until(due).await;
+            }
+            relay.pacing.wait(ticket).await;
+        };
         tokio::select! {
             biased;
             why = self.closed() => Err(why),
-            () = self.relay().pacing.wait(ticket) => Ok(()),
+            () = waiting => Ok(()),
+        }
+    }
+
+    /// Records that the relay has cut an answer. It may have named its read budget.
+    pub(super) fn record_cut(&self, named: Option<usize>) {
+        let relay = self.relay();
+        tracing::debug!(url = &*relay.url, "the relay has cut an answer");
+        self.link().usage.lock().cuts += 1;
+
+        let learned = relay.meter.lock().record_cut(named);
+        if let Some(bytes) = learned.filter(|bytes| relay.read_budget() != Some(*bytes)) {
+            let ttl = if named.is_some() { LIMIT_TTL } else { GUESS_TTL };
+            relay.learn("", Limit::ReadBytes, bytes, ttl);
         }
     }
 

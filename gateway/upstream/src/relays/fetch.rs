@@ -6,8 +6,9 @@ use nostr_gateway_protocol::{Event, Filter};
 use tokio::time::sleep;
 
 use super::{
-    Cause, Connection, Diagnosis, Priority, RelayClientError, RequestLimits,
+    Batch, Cause, Connection, Diagnosis, Priority, RelayClientError, RequestLimits,
     diagnosis::RefusedRequest,
+    evidence::Verdict,
     filter_lists::List,
     request::{MAX_RATE_LIMITED, Step, StoredRequest},
 };
@@ -20,6 +21,8 @@ const MAX_NARROWINGS: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// If the relay refuses this many filters and answers none, the others are not tried.
 const MAX_REFUSED_FILTERS: u32 = 3;
+/// How often a fetch begins again whose answer the relay has cut to nothing. The pauses take half a minute.
+const MAX_RESTARTS: u32 = 5;
 /// A relay that ignores requests with no longer list than this does not do so for their size.
 const SMALL_LIST: usize = 10;
 
@@ -28,6 +31,7 @@ const SMALL_LIST: usize = 10;
 pub enum Answer {
     /// Each filter was answered up to its EOSE, apart from single [values](Connection::refused_values) that the
     /// relay refuses. It may still have applied a limit, unless it says that the answer is exhaustive (NIP-67).
+    /// In a [`Batch`], this holds only once that is confirmed.
     Complete { is_exhaustive: bool },
     /// Events may be missing.
     Partial(Cause),
@@ -43,8 +47,17 @@ pub enum Fetched {
     End(Answer),
 }
 
+/// Who confirms the short answers of a fetch.
+enum Evidence<'c> {
+    /// The fetch itself, at its end. It keeps its filters to begin again.
+    Own { batch: Batch, filters: Vec<Filter>, restarts: u32 },
+    /// The caller, who takes an answer of `full` events to be cut in any case.
+    Deferred { batch: &'c Batch, full: u64 },
+}
+
 pub struct Fetch<'c> {
     connection: &'c Connection,
+    evidence: Evidence<'c>,
     priority: Priority,
     /// The filters that have no answer yet. They fit the relay's limits.
     pending: VecDeque<Filter>,
@@ -68,10 +81,31 @@ impl Connection {
     /// Prepares a fetch of stored events. A filter that exceeds the relay's limits is cut, and its `limit` then
     /// applies to each piece.
     pub fn fetch(&self, filters: &[Filter], priority: Priority) -> Fetch<'_> {
-        Fetch {
-            connection: self,
+        let evidence = Evidence::Own { batch: self.batch(), filters: filters.into(), restarts: 0 };
+        Fetch::new(self, filters, priority, evidence)
+    }
+}
+
+impl Batch {
+    /// Like [`Connection::fetch`], but leaves the evidence to the batch. An answer of `full` events gets none, because
+    /// the caller asks for what may follow it.
+    pub fn fetch(&self, filters: &[Filter], priority: Priority, full: u64) -> Fetch<'_> {
+        Fetch::new(self.connection(), filters, priority, Evidence::Deferred { batch: self, full })
+    }
+}
+
+impl<'c> Fetch<'c> {
+    fn new(
+        connection: &'c Connection,
+        filters: &[Filter],
+        priority: Priority,
+        evidence: Evidence<'c>,
+    ) -> Self {
+        Self {
+            connection,
+            evidence,
             priority,
-            pending: filters.iter().flat_map(|filter| self.fit(filter)).collect(),
+            pending: filters.iter().flat_map(|filter| connection.fit(filter)).collect(),
             request: None,
             max_filters: MAX_FILTERS,
             rate_limited: 0,
@@ -85,9 +119,7 @@ impl Connection {
             cause: None,
         }
     }
-}
 
-impl Fetch<'_> {
     /// The next event, or the end.
     ///
     /// # Errors
@@ -95,7 +127,10 @@ impl Fetch<'_> {
     pub async fn next(&mut self) -> Result<Fetched, RelayClientError> {
         loop {
             let Some(request) = &mut self.request else {
-                if self.pending.is_empty() {
+                if let Some(cause) = self.batch().failure() {
+                    self.give_up(cause);
+                }
+                if self.pending.is_empty() && self.finish().await? {
                     return Ok(Fetched::End(self.answer()));
                 }
                 let sending =
@@ -120,7 +155,15 @@ impl Fetch<'_> {
                 }
                 Step::Whole { is_exhaustive } => {
                     let unmatched = request.subscription.take_unmatched();
+                    let short = (!is_exhaustive && !request.is_full())
+                        .then(|| (request.subscription.filters().to_vec(), request.events));
                     self.request = None;
+                    if let Some((filters, events)) = short
+                        && let Err(cause) = self.require_evidence(filters, events).await?
+                    {
+                        self.give_up(cause);
+                        continue;
+                    }
                     if self.connection.find_silent_limit(&unmatched, self.priority).await? {
                         self.fit_again();
                         continue;
@@ -154,6 +197,56 @@ impl Fetch<'_> {
     /// How many events did not match, in the requests that have ended.
     pub const fn mismatched(&self) -> u64 {
         self.mismatched
+    }
+
+    const fn batch(&self) -> &Batch {
+        match &self.evidence {
+            Evidence::Own { batch, .. } => batch,
+            Evidence::Deferred { batch, .. } => batch,
+        }
+    }
+
+    /// Leaves a short answer to the batch, unless it may well be cut. Then only this fetch fails, and not the batch.
+    async fn require_evidence(
+        &self,
+        filters: Vec<Filter>,
+        events: u64,
+    ) -> Result<Verdict, RelayClientError> {
+        if let Some(cause) = self.batch().failure() {
+            return Ok(Err(cause));
+        }
+        if matches!(self.evidence, Evidence::Deferred { full, .. } if events >= full) {
+            return Ok(Ok(()));
+        }
+        if !self.connection.relay().meter.lock().is_nearly_used_up() {
+            self.batch().add(filters, events);
+            return Ok(Ok(()));
+        }
+
+        let alone = self.connection.batch();
+        alone.add(filters, events);
+        alone.confirm().await
+    }
+
+    /// Confirms the answers, unless the caller does. Returns false if the fetch begins again.
+    async fn finish(&mut self) -> Result<bool, RelayClientError> {
+        let Evidence::Own { batch, filters, restarts } = &mut self.evidence else {
+            return Ok(true);
+        };
+        if let Err(cause) = batch.confirm().await?
+            && self.cause.as_ref().is_none_or(Cause::is_forbidden)
+        {
+            self.cause = Some(cause);
+        }
+
+        // With events, the caller can ask for less.
+        if self.cause != Some(Cause::Cut) || self.has_events || *restarts == MAX_RESTARTS {
+            return Ok(true);
+        }
+        *restarts += 1;
+        self.pending = filters.iter().flat_map(|filter| self.connection.fit(filter)).collect();
+        self.cause = None;
+        Ok(false)
     }
 
     fn answer(&self) -> Answer {

@@ -42,10 +42,12 @@ pub(super) enum Limit {
     Authors,
     TagValues,
     ValueBytes,
+    /// What an address may read at once, and each minute.
+    ReadBytes,
 }
 
 impl Limit {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Connections,
         Self::Subscriptions,
         Self::Filters,
@@ -56,6 +58,7 @@ impl Limit {
         Self::Authors,
         Self::TagValues,
         Self::ValueBytes,
+        Self::ReadBytes,
     ];
 
     /// The name in the database and in the status.
@@ -71,6 +74,7 @@ impl Limit {
             Self::Authors => "authors",
             Self::TagValues => "tag_values",
             Self::ValueBytes => "value_bytes",
+            Self::ReadBytes => "read_bytes_per_minute",
         }
     }
 

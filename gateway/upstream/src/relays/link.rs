@@ -9,6 +9,7 @@ use tokio::{sync::RwLock, time::Instant};
 use super::{
     Access, Purpose, RelayClientError, RemoteLimits,
     client::{RelayClient, pool::PooledRelay},
+    known_events::LongestAnswer,
 };
 
 /// The client that serves a websocket.
@@ -27,6 +28,7 @@ pub(super) struct Link {
     pub announced: RemoteLimits,
     pub opened_at: Instant,
     pub usage: Mutex<Usage>,
+    pub longest_answer: Mutex<LongestAnswer>,
     /// Held for a short request, if the relay has shown a limit on subscriptions.
     pub spare_subscription: tokio::sync::Mutex<()>,
     /// Held while a refusal is diagnosed, because a NOTICE does not say which probe it is about.
@@ -50,6 +52,9 @@ pub(super) struct Usage {
     pub lost_request_bytes: Option<usize>,
     pub events_in_flight: usize,
     pub has_answered: bool,
+    /// The bytes of all stored events that were read, and how often the relay has cut an answer.
+    pub stored_bytes: u64,
+    pub cuts: u64,
     /// The most events that the relay has returned for one page.
     pub longest_page: u64,
     /// A filter that the relay has answered on this link. It shows whether a refusal concerns all requests.
@@ -77,6 +82,8 @@ impl Link {
             lost_request_bytes: None,
             events_in_flight: 0,
             has_answered: false,
+            stored_bytes: 0,
+            cuts: 0,
             longest_page: 0,
             accepted_filter: None,
             gave_way_at_limit: None,
@@ -89,11 +96,17 @@ impl Link {
             announced,
             opened_at: now,
             usage: Mutex::new(usage),
+            longest_answer: Mutex::default(),
             spare_subscription: tokio::sync::Mutex::default(),
             diagnosing: tokio::sync::Mutex::default(),
             sending: RwLock::default(),
             send_order: tokio::sync::Mutex::default(),
         }
+    }
+
+    pub fn stored_bytes_and_cuts(&self) -> (u64, u64) {
+        let usage = self.usage.lock();
+        (usage.stored_bytes, usage.cuts)
     }
 
     /// For how long no part has used it; `None` while one does.

@@ -5,27 +5,32 @@
 //! |---|---|---|
 //! | [`RemoteRelay::connect`] | backoff, sharing of connections, and turns if there are too few | `connect.rs` |
 //! | [`Connection::fetch`] | only a whole answer is [`Answer::Complete`] | `fetch.rs` |
+//! | [`Connection::batch`] | a short answer is whole only if the relay still sends events after it | `evidence.rs` |
 //! | [`Connection::subscribe`] | a NOTICE may be a refusal | `subscription.rs` |
 //! | [`Connection::diagnose`] | a refusal may show a limit, which all later requests keep | `diagnosis.rs` |
 //! | [`Connection::send`] | the last checks of an event, and what its OK means | `send.rs` |
 //!
-//! All messages wait for their turn in `pacing.rs`, and events first for a place in `send_window.rs`.
-//! Callers keep what differs between them: which events they
-//! want, their saved progress, and when they give up.
+//! All messages wait for their turn in `pacing.rs`. Before that, requests wait for `read_budget.rs`, and events for a
+//! place in `send_window.rs`. Callers keep what differs between them: which events they want, their saved progress, and
+//! when they give up.
 
 mod access;
+mod allowance;
 mod backoff;
 mod client;
 mod connect;
 mod connection;
 mod diagnosis;
+mod evidence;
 mod fetch;
 mod filter_lists;
+mod known_events;
 mod limits;
 mod link;
 mod losses;
 mod ok_message;
 mod pacing;
+mod read_budget;
 mod refusal;
 mod refused_sends;
 mod remote;
@@ -53,6 +58,7 @@ pub use client::{
 pub use connect::Unavailable;
 pub use connection::Connection;
 pub use diagnosis::Diagnosis;
+pub use evidence::Batch;
 pub use fetch::{Answer, Fetch, Fetched};
 pub use limits::RequestLimits;
 pub use losses::ENDS_CONNECTION;

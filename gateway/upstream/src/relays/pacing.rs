@@ -1,20 +1,15 @@
 //! Decides when a message may be sent to a relay. All connections to it share this.
 //!
 //! Nothing waits until the relay objects. Then there is a pause, and after it a least interval between messages,
-//! which shrinks with each answer. Guests also keep to an allowance from the start: relays count filters by
-//! address, so the first objection would already lock out the other devices of a home.
+//! which shrinks with each answer. Guests also keep to an [`Allowance`] from the start.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use nostr_gateway_sys::{backoff::doubled, pacer::Pacer};
+use nostr_gateway_sys::backoff::doubled;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Filters at once, and per minute. khatru recommends 100, and 20 a minute, for all devices of an address.
-const GUEST_ALLOWANCE: (f64, f64) = (60.0, 12.0);
-/// The same for programs that count no filters. nostream allows about 160 messages a minute.
-const WIDE_GUEST_ALLOWANCE: (f64, f64) = (200.0, 120.0);
-const WIDE_PROGRAMS: [&str; 3] = ["strfry", "nostr-rs-relay", "nostr-gateway"];
+use super::allowance::{Allowance, FORGET_LIMIT_AFTER};
 
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -32,6 +27,9 @@ const MAX_INTERVAL: Duration = Duration::from_secs(3);
 /// Each answer multiplies the interval by this, until it is too short to matter.
 const INTERVAL_DECAY: f64 = 0.98;
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
+/// From this objection to requests on, they stay further apart than they were at the time, by this factor.
+const REPEATED_OBJECTIONS: u32 = 3;
+const INTERVAL_MARGIN: f64 = 1.25;
 /// An objection is forgotten this long after its pause.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// History that has waited this long goes before live reading, so that it cannot starve.
@@ -42,6 +40,8 @@ const YIELD_DELAY: Duration = Duration::from_millis(10);
 /// Which messages go first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
+    /// Shows that the answers before it were whole, which it does only if it follows at once.
+    Probe,
     /// An owner's events, and the lookups that they wait for.
     Owner,
     Live,
@@ -77,8 +77,16 @@ struct State {
     pauses: [Option<Pause>; 3],
     interval: Duration,
     sent_at: Instant,
-    allowance: Pacer,
-    is_allowance_wide: bool,
+    allowance: Allowance,
+    request_limit: Option<RequestLimit>,
+}
+
+/// What the objections to requests have shown.
+#[derive(Clone, Copy)]
+struct RequestLimit {
+    objections: u32,
+    objected_at: Instant,
+    min_interval: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -100,10 +108,6 @@ impl Drop for PendingGuard<'_> {
     }
 }
 
-fn allowance((burst, per_minute): (f64, f64)) -> Pacer {
-    Pacer::new(per_minute / 60.0, burst, Instant::now())
-}
-
 impl Pacing {
     pub fn new() -> Self {
         Self(Mutex::new(State {
@@ -112,20 +116,19 @@ impl Pacing {
             pauses: [None; 3],
             interval: Duration::ZERO,
             sent_at: Instant::now(),
-            allowance: allowance(GUEST_ALLOWANCE),
-            is_allowance_wide: false,
+            allowance: Allowance::new(),
+            request_limit: None,
         }))
     }
 
     /// Chooses the guests' allowance by the program that the relay announces.
-    pub fn set_software(&self, software: Option<&str>) {
-        let is_wide = WIDE_PROGRAMS.iter().any(|name| software.unwrap_or_default().contains(name));
-        let mut state = self.0.lock();
-        if state.is_allowance_wide != is_wide {
-            state.is_allowance_wide = is_wide;
-            state.allowance =
-                allowance(if is_wide { WIDE_GUEST_ALLOWANCE } else { GUEST_ALLOWANCE });
-        }
+    pub fn set_software(&self, software: Option<&str>, has_path: bool) {
+        self.0.lock().allowance.set_software(software.unwrap_or_default(), has_path);
+    }
+
+    /// The guests' filters per minute, if the relay's objections have lowered them.
+    pub fn narrowed_allowance(&self) -> Option<usize> {
+        self.0.lock().allowance.narrowed_rate(Instant::now())
     }
 
     /// Waits until the message may be sent, and counts it as sent. Safe to cancel.
@@ -139,7 +142,7 @@ impl Pacing {
                 let due = state.due(ticket, now);
                 if due <= now && (has_yielded || !state.is_any_due_before(guard.1, now)) {
                     state.sent_at = now;
-                    state.allowance.record(ticket.guest_filters as f64, now);
+                    state.allowance.record_request(ticket.guest_filters, now);
                     return;
                 }
                 due
@@ -184,7 +187,13 @@ impl Pacing {
             }
             _ => 0,
         };
+        if lane != Lane::Events {
+            state.allowance.record_objection(now);
+        }
         if previous.is_none_or(|pause| pause.answers > 0) {
+            if lane != Lane::Events {
+                state.raise_min_interval(now);
+            }
             state.interval = (state.interval * 2).clamp(FIRST_INTERVAL, MAX_INTERVAL);
         }
         let max = if lane == Lane::Events { MAX_EVENT_PAUSE } else { MAX_PAUSE };
@@ -202,6 +211,9 @@ impl Pacing {
                 pause.answers = pause.answers.saturating_add(1);
             }
         }
+        if lane == Lane::Requests {
+            state.allowance.record_answer(Instant::now());
+        }
         state.interval = state.interval.mul_f64(INTERVAL_DECAY);
         if state.interval < MIN_INTERVAL {
             state.interval = Duration::ZERO;
@@ -215,7 +227,7 @@ impl State {
         self.forget_old_objections(now);
         self.arrivals += 1;
         let rank = match ticket.priority {
-            Priority::Owner => (false, now, self.arrivals),
+            Priority::Probe | Priority::Owner => (false, now, self.arrivals),
             Priority::Live => (true, now, self.arrivals),
             Priority::History => (true, now + HISTORY_HANDICAP, self.arrivals),
         };
@@ -223,7 +235,20 @@ impl State {
         rank
     }
 
+    /// Keeps requests below a limit that they have hit repeatedly.
+    fn raise_min_interval(&mut self, now: Instant) {
+        let first = RequestLimit { objections: 0, objected_at: now, min_interval: Duration::ZERO };
+        let limit = self.request_limit.get_or_insert(first);
+        limit.objections += 1;
+        limit.objected_at = now;
+        if limit.objections >= REPEATED_OBJECTIONS {
+            let too_short = self.interval.max(limit.min_interval);
+            limit.min_interval = too_short.mul_f64(INTERVAL_MARGIN).min(MAX_INTERVAL);
+        }
+    }
+
     fn forget_old_objections(&mut self, now: Instant) {
+        self.request_limit.take_if(|limit| limit.objected_at + FORGET_LIMIT_AFTER <= now);
         if self.pauses.iter().flatten().all(|pause| pause.until + FORGET_AFTER <= now) {
             self.pauses = [None; 3];
             self.interval = Duration::ZERO;
@@ -242,7 +267,11 @@ impl State {
         if let Some(until) = self.paused_until(ticket.lane) {
             due = due.max(until);
         }
-        if ticket.guest_filters > 0 && ticket.priority != Priority::Owner {
+        if let Some(limit) = self.request_limit.filter(|_| ticket.lane == Lane::Requests) {
+            due = due.max(self.sent_at + limit.min_interval);
+        }
+        if ticket.guest_filters > 0 && matches!(ticket.priority, Priority::Live | Priority::History)
+        {
             due = due.max(self.allowance.next(now));
         }
         due

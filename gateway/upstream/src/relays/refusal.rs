@@ -14,6 +14,9 @@ const RATE_WORDS: [&str; 8] = [
     "try again later",
 ];
 
+/// A relay that names a smaller read budget would stop all reading.
+const MIN_NAMED_BUDGET: usize = 16 * 1_024;
+
 /// Why a request has no whole answer. The texts are the relay's, shortened and printable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
@@ -34,6 +37,9 @@ pub enum Cause {
     Slow,
     #[error("it sends events that do not match the filter")]
     Mismatched,
+    /// Right after an answer, the relay has not returned events that it has.
+    #[error("it cuts its answers short without saying so")]
+    Cut,
 }
 
 impl Cause {
@@ -41,18 +47,23 @@ impl Cause {
     pub fn text(&self) -> Option<&str> {
         match self {
             Self::RateLimited(text) | Self::Closed(text) | Self::Notice(text) => Some(text),
-            Self::Silent(_) | Self::NoEose | Self::Endless | Self::Slow | Self::Mismatched => None,
+            Self::Silent(_)
+            | Self::NoEose
+            | Self::Endless
+            | Self::Slow
+            | Self::Mismatched
+            | Self::Cut => None,
         }
     }
 
     /// Whether the relay has closed the request by a rule, and not because it has failed.
     pub fn is_forbidden(&self) -> bool {
-        matches!(self, Self::Closed(text) if !text.starts_with("error:"))
+        matches!(self, Self::Closed(text) if !reason(text).starts_with("error:"))
     }
 
     /// Whether the relay serves only members, or those who have authenticated.
-    pub(super) fn demands_access(&self) -> bool {
-        matches!(self, Self::Closed(text) if text.starts_with("restricted:") || text.starts_with("auth-required:"))
+    pub fn demands_access(&self) -> bool {
+        matches!(self, Self::Closed(text) if has_prefix(text, &["restricted:", "auth-required:"]))
     }
 
     /// Whether the relay says that too many subscriptions are open.
@@ -63,8 +74,29 @@ impl Cause {
     /// Whether a limit on subscriptions may be the reason, although the relay does not say so.
     pub(super) fn may_be_subscriptions(&self) -> bool {
         let prefixes = ["error:", "auth-required:", "restricted:", "banned:"];
-        self.text().is_some_and(|text| !prefixes.iter().any(|prefix| text.starts_with(prefix)))
+        self.text().is_some_and(|text| !has_prefix(text, &prefixes))
     }
+}
+
+/// A refusal without the word that strfry puts before some of them.
+fn reason(text: &str) -> &str {
+    text.strip_prefix("ERROR: ").unwrap_or(text)
+}
+
+fn has_prefix(text: &str, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| reason(text).starts_with(prefix))
+}
+
+/// Whether a refusal says that this address has read too much.
+pub(super) fn is_over_read_budget(text: &str) -> bool {
+    text.contains("bandwidth") && contains_any(text, &["exhausted", "exceeded"])
+}
+
+/// The bytes per minute in such a refusal.
+pub(super) fn named_read_budget(text: &str) -> Option<usize> {
+    let (before, _) = text.split_once(" bytes/min")?;
+    let digits = before.rsplit(|character: char| !character.is_ascii_digit()).next()?;
+    digits.parse().ok().filter(|bytes| *bytes >= MIN_NAMED_BUDGET)
 }
 
 /// Whether a refusal or a NOTICE is about the rate of messages.
@@ -92,6 +124,20 @@ pub(super) fn wording(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_read_budget_is_read_from_the_refusal() {
+        let exhausted = "ERROR: read bandwidth budget exhausted";
+        for (rest, expected) in [
+            (" (1048570 bytes/min per IP) (retry in 30ms)", Some(1_048_570)),
+            (" (0 bytes/min per IP)", None),
+            (" (99999999999999999999999 bytes/min)", None),
+            ("", None),
+        ] {
+            let text = format!("{exhausted}{rest}");
+            assert_eq!((is_over_read_budget(&text), named_read_budget(&text)), (true, expected));
+        }
+    }
 
     #[test]
     fn rate_limits_and_limits_on_subscriptions_are_told_apart() {

@@ -19,12 +19,14 @@ use tokio::{
 };
 
 use super::{
-    Access, Reached, Services,
+    Access, Priority, Reached, Services,
     client::NoticeKind,
     connect::Connections,
+    known_events::LatestEvent,
     limits::{LIMIT_TTL, LearnedLimits, Limit},
     losses::LostEvents,
     pacing::{Lane, Pacing},
+    read_budget::ReadMeter,
     refusal::{is_rate_limit, wording},
     refused_sends::RefusedSends,
     send_window::SendWindow,
@@ -46,6 +48,7 @@ pub struct RemoteRelay {
     pub(super) services: Arc<Services>,
     pub(super) connections: Connections,
     pub(super) pacing: Pacing,
+    pub(super) meter: Mutex<ReadMeter>,
     pub(super) send_window: SendWindow,
     /// Its path is dialed with a slash at the end.
     pub(super) has_final_slash: AtomicBool,
@@ -69,6 +72,7 @@ pub(super) struct Treatment {
     pub limits: LearnedLimits,
     pub trusted_lengths: TrustedLengths,
     pub refused_sends: RefusedSends,
+    pub latest_event: Arc<Mutex<LatestEvent>>,
     /// Bounds the requests that look for limits.
     pub probes: Pacer,
 }
@@ -80,6 +84,7 @@ impl RemoteRelay {
             services,
             connections: Connections::new(),
             pacing: Pacing::new(),
+            meter: Mutex::new(ReadMeter::new()),
             send_window: SendWindow::default(),
             has_final_slash: AtomicBool::new(false),
             demands_auth: AtomicBool::new(false),
@@ -98,7 +103,13 @@ impl RemoteRelay {
         let mut all: Vec<(Limit, usize)> =
             self.treatment(&access.identity()).lock().limits.all().collect();
         all.extend(self.max_connections().map(|max| (Limit::Connections, max)));
-        all.into_iter().map(|(limit, max)| (limit.name().to_owned(), max)).collect()
+        all.extend(self.read_budget().map(|max| (Limit::ReadBytes, max)));
+
+        let mut named = Vec::from_iter(all.into_iter().map(|(limit, max)| (limit.name(), max)));
+        if access.is_guest {
+            named.extend(self.pacing.narrowed_allowance().map(|max| ("filters_per_minute", max)));
+        }
+        named.into_iter().map(|(name, max)| (name.to_owned(), max)).collect()
     }
 
     /// Whether the last attempt to connect got no answer at all.
@@ -150,6 +161,7 @@ impl RemoteRelay {
                 limits: LearnedLimits::new(),
                 trusted_lengths: TrustedLengths::default(),
                 refused_sends: RefusedSends::new(),
+                latest_event: Arc::default(),
                 probes: Pacer::new(per_second, burst, Instant::now()),
             }))
         };
@@ -159,6 +171,19 @@ impl RemoteRelay {
     /// Connections are counted before authentication, so this limit is the same for all identities.
     pub(super) fn max_connections(&self) -> Option<usize> {
         self.treatment("").lock().limits.get(Limit::Connections)
+    }
+
+    /// Bytes are counted by address, so this limit is the same for all identities, too.
+    pub(super) fn read_budget(&self) -> Option<usize> {
+        self.treatment("").lock().limits.get(Limit::ReadBytes)
+    }
+
+    /// When the read budget allows a request.
+    pub(super) fn reading_due(&self, priority: Priority) -> Instant {
+        let budget = self.read_budget();
+        let mut meter = self.meter.lock();
+        meter.set_budget(budget);
+        meter.due(priority)
     }
 
     /// Records a limit for so long. [`Self::save_limits`] makes it last.

@@ -28,6 +28,8 @@ pub(super) struct StoredRequest<'c> {
     pub subscription: Subscription,
     _spare_subscription: Option<MutexGuard<'c, ()>>,
     pub events: u64,
+    /// The limits of its filters together.
+    limit: u64,
     max_events: u64,
     /// A request for ids needs no EOSE once all of them have come.
     ids: Option<u64>,
@@ -55,6 +57,7 @@ impl<'c> StoredRequest<'c> {
             subscription: connection.subscribe_now(filters).await?,
             _spare_subscription: spare_subscription,
             events: 0,
+            limit,
             max_events: limit.saturating_mul(2).saturating_add(100),
             ids,
             waited: Duration::ZERO,
@@ -90,6 +93,11 @@ impl<'c> StoredRequest<'c> {
             Some(Reply::Refused(cause)) => Ok(Step::Failed(cause)),
             None => Err(self.connection.closed().await),
         }
+    }
+
+    /// Whether the relay has sent all that was asked for.
+    pub fn is_full(&self) -> bool {
+        self.events >= self.limit.min(self.ids.unwrap_or(u64::MAX))
     }
 
     fn misbehavior(&self) -> Option<Cause> {

@@ -60,7 +60,7 @@ impl SendWindow {
     /// Waits until one more event may be in flight. Safe to cancel.
     pub async fn acquire(&self, priority: Priority) -> WindowPermit<'_> {
         let _among_others = match priority {
-            Priority::Owner => None,
+            Priority::Probe | Priority::Owner => None,
             Priority::Live | Priority::History => Some(self.others_queue.lock().await),
         };
         let _first_in_line = self.owners_queue.lock().await;

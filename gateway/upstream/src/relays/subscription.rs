@@ -16,8 +16,10 @@ use super::{
     client::{Item, Notice, Request},
     filter_lists::length,
     is_rate_limit,
+    known_events::Matches,
     link::Client,
     pacing::Lane,
+    refusal::{is_over_read_budget, named_read_budget},
 };
 
 /// What a relay sends for a subscription, in order.
@@ -44,6 +46,8 @@ pub struct Subscription {
     filters: Vec<Filter>,
     /// For each filter, whether a stored event has matched it. Empty after the EOSE.
     is_matched: Vec<bool>,
+    /// For each filter, the stored events that no earlier one has matched. Empty after the EOSE.
+    matches: Vec<Matches>,
     /// After the EOSE, the filters that no stored event has matched.
     unmatched: Vec<Filter>,
     sent_at: Instant,
@@ -90,6 +94,7 @@ impl Connection {
             connection: self.clone(),
             items,
             is_matched: vec![false; filters.len()],
+            matches: vec![Matches::default(); filters.len()],
             unmatched: Vec::new(),
             filters,
             sent_at: Instant::now(),
@@ -172,9 +177,14 @@ impl Subscription {
                     *is_matched = *is_matched || filter.matches(&event);
                 }
                 self.stored_event_at = (!self.is_matched.is_empty()).then(Instant::now);
+                self.count(&event);
                 Reply::Event(event)
             }
             Item::Eose { complete, notice } => self.read_eose(complete, notice),
+            Item::Closed(reason) if is_over_read_budget(&reason) => {
+                self.connection.record_cut(named_read_budget(&reason));
+                Reply::Refused(Cause::RateLimited(reason))
+            }
             Item::Closed(reason) if is_rate_limit(&reason) => {
                 // One that was live counts from now.
                 let sent_at = if self.has_answer { Instant::now() } else { self.sent_at };
@@ -194,9 +204,30 @@ impl Subscription {
         reply
     }
 
+    /// Counts an event against the read budget. A stored one is also evidence for the answers before it.
+    fn count(&mut self, event: &Event) {
+        let bytes = event.json().len() as u64;
+        self.connection.relay().meter.lock().record_bytes(bytes);
+
+        let mut of_filters = self.filters.iter().zip(&mut self.matches);
+        let Some((filter, matches)) = of_filters.find(|(filter, _)| filter.matches(event)) else {
+            return;
+        };
+        self.connection.link().usage.lock().stored_bytes += bytes;
+        if matches.events == 0 {
+            self.connection.latest_event().lock().record(filter, event);
+        }
+        matches.events += 1;
+        matches.bytes += bytes;
+    }
+
     /// khatru reports a filter that it cannot serve by a NOTICE, and then ends the request like any other.
     fn read_eose(&mut self, is_exhaustive: bool, notice: Option<Notice>) -> Reply {
         self.stored_event_at = None;
+        for (filter, matches) in self.filters.iter().zip(std::mem::take(&mut self.matches)) {
+            self.connection.link().longest_answer.lock().record(filter, matches);
+        }
+
         for (filter, is_matched) in self.filters.iter().zip(std::mem::take(&mut self.is_matched)) {
             if is_matched {
                 self.connection

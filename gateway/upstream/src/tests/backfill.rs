@@ -160,12 +160,9 @@ async fn locally_rejected_events_are_fetched_only_once() {
         assert_eq!(status["catch_up"]["way"], *name, "{status}");
         let counts = relay.counts();
         assert_eq!(counts.connections, 1, "{status}");
-        // Events that are too old are not requested.
-        assert!(
-            (1_550..1_650).contains(&counts.events_sent),
-            "{name}: {} were sent",
-            counts.events_sent
-        );
+        // Events that are too old are not requested. Probes read up to an eighth again.
+        assert!(status["catch_up"]["fetched"].as_u64() <= Some(1_550), "{name}: {status}");
+        assert!(counts.events_sent < 1_650 * 9 / 8, "{name}: {} were sent", counts.events_sent);
     }
 
     let missed = notes(1, now - 50);

@@ -39,6 +39,8 @@ async fn substitutes_replace_a_dead_relay_until_it_returns() {
         role[0] == "home" && role[1] == 3 && status["follow"]["at_home"] == 3
     };
     gateway.wait_for("s", uses_first).await;
+    // A visit that found a note only at the second relay would make that a home.
+    gateway.wait_for("s", |status| status["follow"]["visits"]["pending"] == 0).await;
 
     first.go_offline();
     let mut all =

@@ -35,7 +35,7 @@ async fn events_between_two_subscriptions_are_backfilled() {
     relay.close_subscriptions("error: restarting");
     // After the immediate backfill, and before the next subscription.
     sleep(Duration::from_millis(500)).await;
-    assert_eq!(live_requests(&relay), 1);
+    assert_eq!(gateway.status("s")["relays"][0]["state"], "refusing");
     // Two events, because the new subscription returns the newest one.
     let missed = notes(2, events::now());
     missed.iter().for_each(|event| relay.store(event));

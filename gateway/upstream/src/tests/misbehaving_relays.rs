@@ -176,7 +176,8 @@ async fn check(mut cases: Vec<Case>) {
         // This also holds since the start. A relay that seems to restart is retried every three seconds.
         let max = 10 + started_at.elapsed().as_secs() * 4 / 10;
         assert!(counts.connections <= max, "{name}: {} connections", counts.connections);
-        assert!(counts.messages() <= 4 * max, "{name}: {:?}", counts.verbs);
+        // Four messages for each of them, and a quarter more for evidence.
+        assert!(counts.messages() <= 5 * max, "{name}: {:?}", counts.verbs);
         assert!(counts.open <= 1, "{name}: {} connections are open", counts.open);
     }
 

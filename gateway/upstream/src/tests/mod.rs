@@ -7,6 +7,8 @@
 
 mod backfill;
 mod context;
+mod deletions;
+mod evidence;
 mod follow;
 mod gateway;
 mod habits;
@@ -17,10 +19,12 @@ mod misbehaving_relays;
 mod outbox;
 mod paused_time;
 mod publish;
+mod quiet;
 mod quota;
 mod real_relays;
 #[path = "../../../../tests/src/realistic_events.rs"]
 mod realistic_events;
+mod refetch;
 mod relay;
 #[allow(dead_code, unused_imports, reason = "shared with the scenarios")]
 #[path = "../../../../tests/src/scripted/mod.rs"]

@@ -20,11 +20,12 @@ use nostr_gateway_pipeline::{
     ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds, UpstreamStore, Viewer,
     context::ByReference,
     follow_store::RelayPostTimes,
+    refetch::{Entry, Source},
     sending::{
         Answers, DropCause, DropState, DropSummary, DroppedEvent, LiveProgress, PublishCursor,
         SendStore, SendingStream,
     },
-    upstream_store::{LiftedBan, QueryPartId, SavedLimit},
+    upstream_store::{EarlierReading, QueryPartId, Reading, SavedLimit},
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, TopicName, kinds::TopicPart, references::Reference,
@@ -158,9 +159,9 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
     forward! {
         covered_spans(key: StreamRelay, part: QueryPartId) -> Vec<Span>;
         save_covered_spans(key: StreamRelay, part: QueryPartId, spans: Vec<Span>) -> ();
-        set_destination(stream: Arc<str>, fingerprint: u64) -> ();
+        record_reading(stream: Arc<str>, reading: Reading) -> EarlierReading;
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
-        lifted_bans(after: u64) -> Vec<(u64, LiftedBan)>;
+        refetch_entries(source: Source, after: u64) -> Vec<Entry>;
         waiting_events(key: StreamRelay) -> Vec<nostr_gateway_protocol::Event>;
         waiting_ids(key: StreamRelay) -> Vec<EventId>;
         due_retries(key: StreamRelay, before: u64, max: usize) -> Vec<EventId>;

@@ -7,6 +7,7 @@ mod machine;
 mod owners;
 mod plugins;
 mod quiet;
+mod restarts;
 mod storage;
 mod streams;
 pub mod support;

@@ -38,8 +38,13 @@ impl TopicMailbox {
     async fn serve(self: &Arc<Self>) {
         let mut relay_tasks = BTreeMap::new();
         let mut network_changes = self.services.stack.network_changes();
-        let mut releases = self.services.sync.start.ingest.budgets().retries().released();
+        let retries = self.services.sync.start.ingest.budgets().retries();
+        let (mut releases, mut lifted) = (retries.released(), retries.refetch.lifted());
+        let mut must_read_journal = true;
         loop {
+            // The store logs why it fails, and the next round tries again.
+            must_read_journal = must_read_journal && self.read_journal().await.is_err();
+
             let is_on = self.with(|machine, _| machine.may_use_relays());
             if is_on && let Err(error) = self.do_tasks().await {
                 tracing::warn!(%error, "the mailbox cannot use the store; retrying");
@@ -54,12 +59,18 @@ impl TopicMailbox {
                 Ok(()) = network_changes.changed() => self.change(|machine, _| machine.check_again()),
                 released = releases.recv() => {
                     let name = self.topic.name().as_str();
-                    if released.ok().is_none_or(|all| all.topics.contains_key(name)) {
-                        self.fetch_again();
-                    }
+                    must_read_journal |= released.ok().is_none_or(|all| all.topics.contains_key(name));
                 }
+                Ok(()) = lifted.changed() => must_read_journal = true,
             }
         }
+    }
+
+    /// Asks the members for what was refused or removed here, if a rule was lifted since.
+    async fn read_journal(&self) -> Result<(), PrivateTopicError> {
+        let last_entry = self.topic.keep.store().last_refetch(self.topic.name().clone()).await?;
+        self.with(|machine, _| machine.follow_journal(last_entry));
+        Ok(())
     }
 
     /// Keeps one task for each relay that is in use.

@@ -209,6 +209,13 @@ impl Mailbox {
         }
     }
 
+    /// Calls [`Self::fetch_again`] if the gateway's journal of what to fetch again has another last entry for this topic.
+    pub fn follow_journal(&mut self, last_entry: u64) {
+        if std::mem::replace(&mut self.saved.last_refetch, last_entry) != last_entry {
+            self.fetch_again();
+        }
+    }
+
     /// Asks all members for the events that were refused or taken out of the topic.
     pub fn fetch_again(&mut self) {
         for progress in self.saved.progress.values_mut() {

@@ -32,7 +32,8 @@ pub struct SavedMailbox {
     pub(super) used_boxes: Vec<UsedBox>,
     /// A valid header from mail that was ahead of the roster.
     pub(super) newer_header: Option<SignedHeader>,
-    /// The store's repair deletes this field by its name.
+    /// The last entry of the gateway's journal after which the members were asked for all events again.
+    pub(super) last_refetch: u64,
     pub(super) progress: BTreeMap<MemberId, Progress>,
 }
 

@@ -14,7 +14,7 @@ use std::{
 use nostr_gateway_pipeline::{StoreError, follow_store::GroupPurpose};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::mpsc,
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
 use tokio_util::sync::CancellationToken;
@@ -55,7 +55,6 @@ pub(super) struct FollowActor {
     author_lists: AuthorLists,
     /// The count of changes of the operator's rules whose bans `author_lists` has.
     rules_version: Option<u64>,
-    lifted_bans: watch::Receiver<()>,
     healths: Healths,
     /// Health of the relays, as known to the last plan or for the next one; higher is worse.
     grades: BTreeMap<RelayAddress, u8>,
@@ -118,7 +117,6 @@ impl FollowActor {
             source: ListReader::new(start.reader.clone(), !config.local),
             author_lists: AuthorLists::new(&config.follow, start.rules.clone()),
             rules_version: None,
-            lifted_bans: start.moderation.lifted(),
             healths: Healths::default(),
             grades: BTreeMap::new(),
             plan: Plan::default(),
@@ -196,6 +194,10 @@ impl FollowActor {
 
     async fn check(&mut self) {
         self.check_health();
+        if self.start.lifted.has_changed().unwrap_or(false) {
+            self.start.lifted.mark_unchanged();
+            self.visits.hasten_all();
+        }
         if self.apply_bans() {
             let read = self.source.read_all(&mut self.author_lists).await;
             self.handle_list_change(read.and(Ok(ListChange::Authors))).await;
@@ -258,10 +260,6 @@ impl FollowActor {
 
     /// Banned authors are not requested. Returns whether the followed authors have changed.
     fn apply_bans(&mut self) -> bool {
-        if self.lifted_bans.has_changed().unwrap_or(false) {
-            self.lifted_bans.mark_unchanged();
-            self.visits.hasten_all();
-        }
         let version = Some(self.start.moderation.changes());
         if std::mem::replace(&mut self.rules_version, version) == version {
             return false;

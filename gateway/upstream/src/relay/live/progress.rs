@@ -33,32 +33,40 @@ impl LiveSubscriptions<'_> {
         }
         let backfill = &self.relay.backfill;
         for Span { until, .. } in self.pending.complete() {
-            let live = self.open.iter().filter(|open| open.is_live);
-            let live = live.map(|open| (&open.filters[..], open.since));
-            for (part, from) in all_live(&self.wanted, live) {
+            let live = self.open.iter().filter(|open| open.is_live && !open.signs.is_ignored);
+            let live = live.map(|open| {
+                (
+                    &open.filters[..],
+                    Span { from: open.since, until: until.min(open.signs.works_until) },
+                )
+            });
+            for (part, span) in all_live(&self.wanted, live) {
                 // The next checkpoint covers the same time.
                 let Ok(coverage) = backfill.coverage(part).await else { continue };
                 let mut coverage = coverage.lock().await;
-                coverage.add(Span { from, until });
+                coverage.add(span);
                 coverage.save_if_due(&*backfill.store).await;
             }
         }
     }
 }
 
-/// The queries whose filters are all in live subscriptions, and since when.
+/// The queries whose filters are all in live subscriptions, each with the time in which all of these have worked.
 fn all_live<'a>(
     wanted: &[(QueryPartId, Filter)],
-    live: impl Iterator<Item = (&'a [(QueryPartId, Filter)], u64)>,
-) -> HashMap<QueryPartId, u64> {
+    live: impl Iterator<Item = (&'a [(QueryPartId, Filter)], Span)>,
+) -> HashMap<QueryPartId, Span> {
     let live: Vec<_> = live.collect();
-    let mut parts: HashMap<QueryPartId, Option<u64>> = HashMap::new();
+    let mut parts: HashMap<QueryPartId, Option<Span>> = HashMap::new();
     for filter in wanted {
         let open = live.iter().find(|(filters, _)| filters.contains(filter));
-        let since = parts.entry(filter.0).or_insert(Some(0));
-        *since = since.zip(open).map(|(since, (_, from))| since.max(*from));
+        let common = parts.entry(filter.0).or_insert(Some(Span { from: 0, until: u64::MAX }));
+        *common = common.zip(open).map(|(common, (_, span))| Span {
+            from: common.from.max(span.from),
+            until: common.until.min(span.until),
+        });
     }
-    parts.into_iter().filter_map(|(part, since)| Some((part, since?))).collect()
+    parts.into_iter().filter_map(|(part, span)| Some((part, span?))).collect()
 }
 
 #[cfg(test)]
@@ -70,14 +78,19 @@ mod tests {
         let filter = |kind: u16| Filter { kinds: Some(vec![kind]), ..Filter::default() };
         let wanted: Vec<(QueryPartId, Filter)> =
             [(1, 0), (1, 1), (2, 2)].map(|(part, kind)| (part, filter(kind))).to_vec();
-        let of = |live: &[(&[(QueryPartId, Filter)], u64)]| all_live(&wanted, live.iter().copied());
+        let of =
+            |live: &[(&[(QueryPartId, Filter)], Span)]| all_live(&wanted, live.iter().copied());
+        let span = |from, until| Span { from, until };
         assert_eq!(of(&[]), HashMap::new());
-        let first = (&wanted[..1], 10);
+        let (first, later) = ((&wanted[..1], span(10, 30)), span(20, 40));
         assert_eq!(of(&[first]), HashMap::new());
-        assert_eq!(of(&[first, (&wanted[1..], 20)]), HashMap::from([(1, 20), (2, 20)]));
-        assert_eq!(of(&[first, (&wanted[2..], 20)]), HashMap::from([(2, 20)]));
+        assert_eq!(
+            of(&[first, (&wanted[1..], later)]),
+            HashMap::from([(1, span(20, 30)), (2, later)])
+        );
+        assert_eq!(of(&[first, (&wanted[2..], later)]), HashMap::from([(2, later)]));
         // This filter no longer belongs to the query.
         let former = [(1, filter(9))];
-        assert_eq!(of(&[first, (&former[..], 20)]), HashMap::new());
+        assert_eq!(of(&[first, (&former[..], later)]), HashMap::new());
     }
 }

@@ -43,7 +43,10 @@ impl RemoteRelay {
             access.may_share(&link.access)
                 && match purpose {
                     Purpose::Delivery => true,
-                    Purpose::Lookup => has_spare_subscription,
+                    // A command ends its connection when it is done, which would cut the lookup short.
+                    Purpose::Lookup => {
+                        has_spare_subscription && (is_needed || link.purpose != Purpose::Command)
+                    }
                     Purpose::Command => is_needed && has_spare_subscription,
                     Purpose::Stream => {
                         is_needed

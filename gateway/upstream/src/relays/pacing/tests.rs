@@ -24,6 +24,7 @@ async fn delays(pacing: &Pacing, tickets: &[Ticket]) -> Vec<u128> {
 async fn only_guests_wait_before_the_relay_objects() {
     let pacing = Pacing::new();
     assert_eq!(delays(&pacing, &[request(Priority::History, 0); 500]).await, [0; 500]);
+    pacing.set_software(Some("https://github.com/fiatjaf/pyramid"), true);
     assert_eq!(delays(&pacing, &[request(Priority::History, 10); 6]).await, [0; 6]);
     let [history, owner] = [Priority::History, Priority::Owner].map(|rank| request(rank, 1));
     let found = delays(&pacing, &[history, owner, EVENT, request(Priority::History, 0)]).await;
@@ -41,6 +42,7 @@ async fn after_a_pause_the_owner_is_first_and_history_is_last() {
 #[tokio::test(start_paused = true)]
 async fn live_reading_does_not_starve_history() {
     let (pacing, live) = (Pacing::new(), request(Priority::Live, 5));
+    pacing.set_software(Some("pyramid"), true);
     pacing.wait(request(Priority::Live, 60)).await;
     let busy = async {
         loop {
@@ -80,5 +82,39 @@ async fn a_pause_that_has_helped_is_repeated_after_few_events() {
         let until = pacing.events_paused_until().unwrap();
         assert_eq!(until - Instant::now(), Duration::from_secs(seconds));
         sleep_until(until).await;
+    }
+}
+
+/// Sends requests for two hours to a relay that allows a burst and a rate. Returns the answers per minute
+/// and all refusals of the second hour.
+async fn settled_pace(ticket: Ticket, burst: f64, per_minute: f64) -> (u32, u32) {
+    let (pacing, started_at) = (Pacing::new(), Instant::now());
+    let mut relay = nostr_gateway_sys::pacer::Pacer::new(per_minute / 60.0, burst, started_at);
+    let (mut answered, mut refused) = (0, 0);
+    while started_at.elapsed() < Duration::from_secs(7_200) {
+        pacing.wait(ticket).await;
+        let counts = u32::from(started_at.elapsed() >= Duration::from_secs(3_600));
+        if relay.try_record(1.0, Instant::now()) {
+            pacing.record_answer(Lane::Requests, Instant::now());
+            answered += counts;
+        } else {
+            pacing.record_objection(Lane::Requests, Instant::now());
+            refused += counts;
+        }
+    }
+    (answered / 60, refused)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pace_widens_again_but_stays_below_a_limit_that_it_has_hit_repeatedly() {
+    for (guest_filters, burst, per_minute) in
+        [(1, 100.0, 20.0), (1, 30.0, 5.0), (1, 120.0, 80.0), (0, 120.0, 80.0), (0, 1.0, 120.0)]
+    {
+        let ticket = request(Priority::History, guest_filters);
+        let (rate, refused) = settled_pace(ticket, burst, per_minute).await;
+        assert!(
+            refused == 0 && f64::from(rate) >= per_minute / 2.0,
+            "{per_minute}: {rate}, {refused}"
+        );
     }
 }

@@ -145,7 +145,8 @@ async fn context_progress_of_version_0_3_0_is_checked_again() {
     gateway.apply(&[bridge(&relay, json!({}))]).await;
     complete(&gateway).await;
     gateway.has_exactly("town", &thread.wanted()).await;
-    // The new key differs only in its version, which shows that the old one was computed correctly.
-    let saved = store.covered_spans(key, part(0x0163_6f6e_7465_7874)).await.unwrap();
+    // The new key differs only in its version and the budget, which shows that the old one was computed correctly.
+    let saved =
+        store.covered_spans(key, fingerprint(&filter) ^ 0x0163_6f6e_7465_7874).await.unwrap();
     assert!(!saved.is_empty());
 }

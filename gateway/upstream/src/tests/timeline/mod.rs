@@ -3,6 +3,7 @@
 mod context;
 mod lists;
 mod network;
+mod pace;
 
 use std::time::Duration;
 
@@ -139,7 +140,10 @@ async fn the_relay_that_has_the_posts_is_read_live_also_after_a_restart() {
     let before = sent();
     let follow = scene.restart().await;
     assert!(is_open(&follow, &free) && !is_open(&follow, &lapsed), "{follow}");
-    assert_eq!(sent() - before, 1, "only the live subscription returns a stored event");
+    let relays = scene.gateway.status("t")["relays"].as_array().unwrap().clone();
+    let at_free = relays.iter().find(|relay| relay["url"] == free.url()).unwrap();
+    assert_eq!(at_free["received"], 1, "only from the live subscription");
+    assert!(sent() - before <= 5, "and one for the probe of each of the four connections");
     assert_eq!(follow["polled"]["count"], 0);
 }
 

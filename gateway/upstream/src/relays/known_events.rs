@@ -1,0 +1,84 @@
+//! Remembers filters for which a relay has returned events, so that a probe can ask for them again.
+//!
+//! They are filters and not ids, because these still match when an event was replaced, and the relay is known to
+//! allow their shape.
+
+use std::time::Duration;
+
+use nostr_gateway_protocol::{Event, Filter, kinds};
+use tokio::time::Instant;
+
+use super::filter_lists::List;
+
+/// A shorter answer is not worth the memory of its filter.
+const MIN_LONG_BYTES: u64 = 8 * 1_024;
+/// After this time, the events may well be deleted.
+const TTL: Duration = Duration::from_secs(900);
+/// An event that a relay has not returned for this long is gone. Budgets refill sooner.
+const GONE_AFTER: Duration = Duration::from_secs(120);
+
+/// The stored events that one filter has matched.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Matches {
+    pub events: u64,
+    pub bytes: u64,
+}
+
+/// Shows whether the relay answers at all.
+#[derive(Default)]
+pub(super) struct LatestEvent {
+    /// With the end of its use.
+    filter: Option<(Filter, Instant)>,
+}
+
+impl LatestEvent {
+    /// Records the first event that a filter has returned.
+    pub fn record(&mut self, filter: &Filter, event: &Event) {
+        if event.class() == kinds::Class::Ephemeral {
+            return;
+        }
+
+        let mut narrow = Filter { limit: Some(1), ..filter.clone() };
+        for list in List::all_of(filter) {
+            list.include(&mut narrow, event, 1);
+        }
+        // The clone has no room for the long lists.
+        self.filter = Some((narrow.clone(), Instant::now() + TTL));
+    }
+
+    pub fn record_missing(&mut self) {
+        if let Some((_, expires_at)) = &mut self.filter {
+            *expires_at = (Instant::now() + GONE_AFTER).min(*expires_at);
+        }
+    }
+
+    pub fn probe(&mut self) -> Option<Filter> {
+        self.filter.take_if(|(_, expires_at)| *expires_at <= Instant::now());
+        self.filter.as_ref().map(|(filter, _)| filter.clone())
+    }
+}
+
+/// Shows whether the relay's read budget has room for long events.
+#[derive(Default)]
+pub(super) struct LongestAnswer(Option<(Filter, Matches, Instant)>);
+
+impl LongestAnswer {
+    pub fn record(&mut self, filter: &Filter, matches: Matches) {
+        let longest = self.current().map_or(MIN_LONG_BYTES, |(_, known)| known.bytes);
+        if matches.bytes > longest {
+            self.0 = Some((filter.clone(), matches, Instant::now()));
+        }
+    }
+
+    /// A filter whose `limit` of events should have so many bytes, or as many as are known.
+    pub fn probe(&mut self, bytes: u64) -> Option<Filter> {
+        let (filter, known) = self.current()?;
+        let events = (known.events * bytes).div_ceil(known.bytes).min(known.events);
+        Some(Filter { limit: Some(events), ..filter.clone() })
+    }
+
+    fn current(&mut self) -> Option<(&Filter, Matches)> {
+        self.0.take_if(|(_, _, at)| at.elapsed() > TTL);
+        self.0.as_ref().map(|(filter, matches, _)| (filter, *matches))
+    }
+}

@@ -1,0 +1,197 @@
+//! Crosses relays that cut their answers without a word with the parts that read them. Each part gets all events,
+//! and never says that it is complete before.
+
+use std::time::Duration;
+
+use nostr_gateway_pipeline::mail_relays::MailConnection;
+use nostr_gateway_protocol::Filter;
+use nostr_gateway_sys::tasks::Tasks;
+use nostr_sdk::{Event, Keys};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Gateway, Relay,
+    context::{answer, bridge},
+    events, notes,
+    scripted::{Failure, Outage, Script},
+    stream,
+    sync::{down, sync_as},
+};
+use crate::relays::{Access, Purpose};
+
+/// That of relay.damus.io.
+pub const BUDGET: u64 = 1_048_570;
+const TIMEOUT: Duration = Duration::from_secs(1_800);
+
+pub fn with_budget(is_named: bool, mut script: Script) -> Script {
+    script.delay = Duration::from_millis(40);
+    script.habits.read_budget = Some(BUDGET);
+    script.habits.names_read_budget = is_named;
+    script
+}
+
+fn cutting_relays() -> Vec<(&'static str, Script)> {
+    let mut blank = Script { max_limit: 50, ..with_budget(false, Script::default()) };
+    blank.habits.read_budget = None;
+    blank.habits.outages = vec![Outage {
+        failure: Failure::Blank,
+        after_messages: 6,
+        duration: Duration::from_secs(20),
+    }];
+    vec![
+        ("named budget", with_budget(true, Script::default())),
+        ("silent budget", with_budget(false, Script::default())),
+        ("budget and NIP-77", with_budget(true, Script::with_negentropy())),
+        ("blank answers", blank),
+    ]
+}
+
+/// 2.3 MB. Every tenth note is long, so that a cut leaves room for short ones.
+pub fn heavy_notes(author: &Keys) -> Vec<Event> {
+    let note = |n: u64| {
+        let text = "x".repeat(if n % 10 == 9 { 30_000 } else { 5_000 });
+        events::event(author, 1, &text, &[&["t", "cats"]], events::now() - 7_200 - n * 8_000)
+    };
+    (0..300).map(note).collect()
+}
+
+/// 1.5 MB.
+pub fn heavy_answers(notes: &[Event]) -> Vec<Event> {
+    let fan = Keys::generate();
+    let reply = |(n, note): (usize, &Event)| {
+        let text = "y".repeat(if n % 10 == 9 { 20_000 } else { 3_000 });
+        let at = note.created_at.as_secs() + 60;
+        events::event(&fan, 1, &text, &[&["e", &note.id.to_hex()]], at)
+    };
+    notes.iter().enumerate().map(reply).collect()
+}
+
+/// Waits until the stream says that it is complete, and checks that it is. Returns the status of its relay.
+async fn truly_complete(gateway: &Gateway, wanted: &[Event], name: &str) -> Value {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        sleep(Duration::from_millis(200)).await;
+        let relay = gateway.status("s")["relays"][0].take();
+        if relay["state"] == "live"
+            && relay["catch_up"]["completed_at"].is_u64()
+            && relay["context"]["complete"] != false
+        {
+            assert_eq!(gateway.count_stored(wanted).await, wanted.len(), "{name}: {relay}");
+            return relay;
+        }
+        assert!(Instant::now() < deadline, "{name}: {relay}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_gets_all_and_learns_the_budget() {
+    for (name, script) in cutting_relays() {
+        let gateway = Gateway::start().await;
+        let all = heavy_notes(&Keys::generate());
+        let has_budget = script.habits.read_budget.is_some();
+        let relay = Relay::new(script, &all);
+        gateway.apply(&[stream("s", &relay, json!({}))]).await;
+
+        let status = truly_complete(&gateway, &all, name).await;
+        let learned = status["learned_limits"]["read_bytes_per_minute"].as_u64();
+        let is_near = |bytes: u64| bytes.abs_diff(BUDGET) < BUDGET / 4;
+        assert!(!has_budget || learned.is_some_and(is_near), "{name}: {status}");
+        assert!(status["catch_up"]["trouble"].is_null(), "{name}: {status}");
+        assert!(relay.counts().disturbances > 0, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn context_is_complete() {
+    for (name, script) in cutting_relays() {
+        let gateway = Gateway::start().await;
+        let notes = heavy_notes(&Keys::generate());
+        let all = [heavy_answers(&notes), notes].concat();
+        let relay = Relay::new(script, &all);
+        gateway.apply(&[bridge(&relay, json!({}))]).await;
+        truly_complete(&gateway, &all, name).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sync_gets_all_in_one_run() {
+    for (name, script) in cutting_relays() {
+        let gateway = Gateway::start().await;
+        let all = heavy_notes(&Keys::generate());
+        let relay = Relay::new(script, &all);
+        let (result, counts) = sync_as(&gateway, down(&relay), None).await;
+        assert!(result.is_ok() && counts["added"] == all.len(), "{name}: {result:?} {counts}");
+        assert_eq!(counts["withheld"], 0, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn mail_gets_all_slots_of_a_letter_that_exceeds_the_budget() {
+    let (gateway, writer, tasks) = (Gateway::start().await, Keys::generate(), Tasks::new());
+    let slots = Vec::from_iter((0..40).map(|n| format!("{n:02}")));
+    let text = "x".repeat(40_000);
+    let all = Vec::from_iter(
+        slots
+            .iter()
+            .map(|slot| events::event(&writer, 30_078, &text, &[&["d", slot]], events::now())),
+    );
+    let filter = json!({"kinds": [30_078], "#d": slots, "limit": 40}).to_string();
+
+    for is_named in [true, false] {
+        let relay = Relay::new(with_budget(is_named, Script::default()), &all);
+        let access = Access::new(gateway.setup.options.clone());
+        let remote = gateway.setup.relays.get(&relay.url());
+        let client = remote.connect(&access, Purpose::Stream, &tasks).await.ok().unwrap();
+        let found = MailConnection::fetch(&client, &Filter::parse(&filter).unwrap()).await;
+        assert_eq!(found.map(|events| events.len()), Ok(all.len()), "named: {is_named}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_known_budget_is_not_reached_again() {
+    let gateway = Gateway::start().await;
+    let first = heavy_notes(&Keys::generate());
+    let relay =
+        Relay::new(Script { max_limit: 30, ..with_budget(true, Script::default()) }, &first);
+    gateway.apply(&[stream("s", &relay, json!({}))]).await;
+    truly_complete(&gateway, &first, "first").await;
+
+    let (author, cuts) = (Keys::generate(), relay.counts().disturbances);
+    let second = heavy_notes(&author);
+    second.iter().for_each(|note| relay.store(note));
+    let filter = json!({"authors": [author.public_key().to_hex()]});
+    gateway.apply(&[stream("s", &relay, json!({"filter": filter}))]).await;
+    truly_complete(&gateway, &second, "second").await;
+    assert_eq!(relay.counts().disturbances, cuts);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_known_event_an_empty_answer_is_asked_for_again() {
+    let gateway = Gateway::start().await;
+    let all = notes(5, events::now() - 10_000);
+    let mut script = Script::default();
+    let duration = Duration::from_millis(500);
+    script.habits.outages = vec![Outage { failure: Failure::Blank, after_messages: 0, duration }];
+    let relay = Relay::new(script, &all);
+    gateway.apply(&[stream("s", &relay, json!({}))]).await;
+    truly_complete(&gateway, &all, "blank at first").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_probe_covers_the_requests_for_the_context_of_many_notes() {
+    let gateway = Gateway::start().await;
+    let author = Keys::generate();
+    let note =
+        |n: u64| events::event(&author, 1, "", &[&["t", "cats"]], events::now() - 900_000 - n);
+    let mut all = Vec::from_iter((0..900).map(note));
+    all.push(answer(&author, 7, &all[0], 800_000));
+    let relay = Relay::new(Script::default().limits(json!({"max_message_length": 8_000})), &all);
+    gateway.apply(&[bridge(&relay, json!({}))]).await;
+    truly_complete(&gateway, &all, "correct").await;
+
+    // Live subscriptions have that limit, too.
+    let requests = relay.counts().requests;
+    let short = requests.iter().filter(|request| request[2]["limit"] == 1).count();
+    assert!(short * 5 <= requests.len(), "{short} of {}", requests.len());
+}

@@ -1,0 +1,98 @@
+//! Tests that a stream is `live` only while its subscriptions can bring events.
+
+use std::time::Duration;
+
+use nostr_gateway_pipeline::problems::{Problem, ProblemCode, ProblemSource};
+use nostr_sdk::Keys;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{
+    Gateway, Relay, events, notes,
+    scripted::{Habits, Script},
+    stream,
+};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+async fn only_problem(gateway: &Gateway) -> Problem {
+    let mut problems = gateway.streams.problems().await.unwrap();
+    assert_eq!(problems.len(), 1, "{problems:?}");
+    problems.remove(0)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_subscription_is_repaired_and_its_events_are_fetched() {
+    for limits in [json!({}), json!({"max_subscriptions": 1})] {
+        let gateway = Gateway::start().await;
+        let mut all = notes(3, events::now() - 10_000);
+        let relay = Relay::new(Script::default().limits(limits), &all);
+        gateway.apply(&[stream("s", &relay, json!({}))]).await;
+        sleep(60 * MINUTE).await;
+
+        relay.forget_subscriptions();
+        sleep(MINUTE).await;
+        all.push(events::note(&Keys::generate(), "missed"));
+        relay.publish(all.last().unwrap());
+        sleep(6 * MINUTE).await;
+        assert_eq!(gateway.count_stored(&all).await, all.len());
+
+        all.push(events::note(&Keys::generate(), "live again"));
+        relay.publish(all.last().unwrap());
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(gateway.count_stored(&all).await, all.len());
+        assert_eq!(relay.counts().connections, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_relay_is_no_problem_and_gets_few_requests() {
+    let gateway = Gateway::start().await;
+    let relay = Relay::new(Script::default(), &notes(3, events::now() - 10_000));
+    gateway.apply(&[stream("s", &relay, json!({"filter": {"kinds": [1]}}))]).await;
+    sleep(60 * MINUTE).await;
+
+    let before = relay.counts().verb("REQ");
+    sleep(60 * MINUTE).await;
+    let requests = relay.counts().verb("REQ") - before;
+    assert!((12..=24).contains(&requests), "{requests}");
+    assert_eq!(gateway.status("s")["relays"][0]["state"], "live");
+    assert_eq!(gateway.streams.problems().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ignored_filter_is_a_serious_problem_until_the_relay_serves_it() {
+    for filter in [json!({"kinds": [1]}), json!({})] {
+        let gateway = Gateway::start().await;
+        let mut all = notes(3, events::now() - 10_000);
+        let habits = Habits { limits_scrapers: true, ..Habits::default() };
+        let relay = Relay::new(Script { habits, ..Script::default() }, &all);
+        gateway.apply(&[stream("s", &relay, json!({"filter": filter, "direction": "both"}))]).await;
+        sleep(Duration::from_secs(5)).await;
+        all.push(events::note(&Keys::generate(), "ours"));
+        gateway.publish(&all[3..]).await;
+
+        sleep(MINUTE).await;
+        let problem = only_problem(&gateway).await;
+        assert!(problem.code == ProblemCode::StreamRefused && problem.is_serious(), "{problem:?}");
+        assert!(problem.effect.contains("two of kinds, authors and tags"), "{problem}");
+
+        relay.change(|script| script.habits.limits_scrapers = false);
+        sleep(6 * MINUTE).await;
+        gateway.has_exactly("town", &all).await;
+        assert_eq!(gateway.streams.problems().await.unwrap(), []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_that_serves_only_deletions_is_a_serious_problem_in_its_own_words() {
+    let gateway = Gateway::start().await;
+    let habits = Habits { restricted_kind: Some(1), ..Habits::default() };
+    let relay = Relay::new(Script { habits, ..Script::default() }, &[]);
+    gateway.apply(&[stream("s", &relay, json!({"filter": {"kinds": [1]}}))]).await;
+
+    sleep(MINUTE).await;
+    let problem = only_problem(&gateway).await;
+    assert!(problem.is_serious() && problem.effect.contains("sign in first"), "{problem:?}");
+    assert_eq!(gateway.status("s")["relays"][0]["learned_limits"], json!({}));
+}

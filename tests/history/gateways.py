@@ -104,7 +104,7 @@ class Gateway:
         self.events_before_backup = 0
         # Ids that may be waiting for a retry with backoff, and are due only after `topic sync`.
         self.deferred: set[str] = set()
-        # Ids that its rules may have refused at any time. A stream need not read them again.
+        # Ids that its rules may have refused or removed at any time. They must return, but may be kept back.
         self.refused: set[str] = set()
         # Ids that it has shown again. A stream must send them, but need not go back for their context.
         self.shown_again: set[str] = set()

@@ -74,5 +74,6 @@ class Snapshot:
 
     def may_withhold(self, at: Gateway, event: Event) -> bool:
         """Whether a stream that selects it need not send it."""
-        is_excluded = event.id in at.refused or event.id in at.rules.hidden
+        may_be_kept_back = event.id in at.refused and event.origin not in (RELAY, FAULTY_RELAY)
+        is_excluded = may_be_kept_back or event.id in at.rules.hidden
         return event not in self.current or is_excluded or self.may_lack(at, event)

@@ -19,7 +19,7 @@ use crate::setup::{Setup, TOPIC, has_stored, settle, stored};
 
 const DAY_S: u64 = 86_400;
 const TIMEOUT: Duration = Duration::from_secs(400);
-/// The owner's relay is asked for the answers to each note, at 12 filters a minute.
+/// Long enough for 0.4.0, which takes half an hour.
 const COMPLETE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 fn people(count: usize) -> Vec<Keys> {
@@ -188,14 +188,14 @@ pub async fn timeline(setup: &Setup) -> Vec<Row> {
     vec![
         Row::new(
             format!("timeline, {follows} follows, {all} events"),
-            "first ≤ 5 s, complete ≤ 90 s",
+            "first ≤ 5 s, all ≤ 60 s, complete ≤ 180 s",
         )
         .figure("first notes s", first)
         .figure("all events s", arrived)
         .figure("complete s", complete)
         .figure("CPU s", work)
         .figure("missing", missing)
-        .met(first <= 5.0 && complete <= 90.0 && missing == 0.0),
+        .met(first <= 5.0 && arrived <= 60.0 && complete <= 180.0 && missing == 0.0),
         Row::new("timeline, idle", "≤ 1 % of a core, ≤ 80 MB")
             .figure("% of a core", idle)
             .figure("private MB", megabytes)

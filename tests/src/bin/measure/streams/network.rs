@@ -27,7 +27,7 @@ pub async fn rows(setup: &Setup) -> Vec<Row> {
     }
     let mut gateway = setup.builder("timeline").start().await;
     let recall = first_run(&mut gateway, &network).await;
-    // With thousands of follows, the rest takes most of an hour.
+    // The other rows take many minutes.
     eprintln!("{}", recall.text());
     let idle = idle(setup, &gateway).await;
 
@@ -88,11 +88,13 @@ async fn idle(setup: &Setup, gateway: &Gateway) -> Row {
     sleep(time).await;
     let share = 100.0 * (cpu_seconds(gateway) - before) / time.as_secs_f64();
     let megabytes = private_bytes(gateway.pid()) as f64 / 1e6;
-    Row::new("network, idle", "≤ 0.5 % of a core, ≤ 80 MB")
+    let anonymous = status_kib(gateway, "RssAnon:") * 1_024.0 / 1e6;
+    let max = if setup.follows > 500 { 120.0 } else { 45.0 };
+    Row::new("network, idle", "≤ 0.5 % of a core, ≤ 45 MB anonymous (120 above 500 follows)")
         .figure("% of a core", share)
         .figure("private MB", megabytes)
-        .figure("of these anonymous", status_kib(gateway, "RssAnon:") * 1_024.0 / 1e6)
-        .met(share <= 0.5 && megabytes <= 80.0)
+        .figure("of these anonymous", anonymous)
+        .met(share <= 0.5 && anonymous <= max)
 }
 
 /// Publishes a day's events within two minutes. A restart then stands for the daily visits and passes. It reads

@@ -258,6 +258,10 @@ declare namespace Reply {
 		nothing_instead: number;
 		why: string;
 	};
+	type FetchProgress = {
+		percent: number;
+		remaining_s: number | null;
+	};
 	type FollowCoverage = {
 		answered: number;
 		failed: number;
@@ -318,6 +322,7 @@ declare namespace Reply {
 		endpoint: string;
 		files: Usage;
 		iroh_relays: Array<string>;
+		is_checking: boolean;
 		phone: string | null;
 		pid: number;
 		plugins: Array<PluginSummary>;
@@ -906,6 +911,7 @@ declare namespace Reply {
 		look_back_limited: boolean;
 		name: string;
 		new: number;
+		progress: FetchProgress | null;
 		reason: string | null;
 		received: number;
 		refused: Record<string, number>;
@@ -997,6 +1003,7 @@ declare namespace Reply {
 		outbox: boolean;
 		polled: NamedAuthors | null;
 		problems: Array<string>;
+		progress: FetchProgress | null;
 		relays: number;
 		state: State;
 		visits: VisitStatus;

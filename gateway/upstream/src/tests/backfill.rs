@@ -1,5 +1,7 @@
 //! Tests what the backfill requests, by paging and by reconciliation (NIP-77).
 
+use std::time::Duration;
+
 use nostr_gateway_pipeline::config::LimitsConfig;
 use nostr_gateway_protocol::limits::Limits;
 use nostr_sdk::{Event, Keys};
@@ -165,6 +167,8 @@ async fn locally_rejected_events_are_fetched_only_once() {
         assert!(counts.events_sent < 1_650 * 9 / 8, "{name}: {} were sent", counts.events_sent);
     }
 
+    // Right after a large download, probes would be long.
+    tokio::time::sleep(Duration::from_secs(300)).await;
     let missed = notes(1, now - 50);
     for (name, relay, wanted) in &cases {
         let before = relay.counts().events_sent;
@@ -173,8 +177,8 @@ async fn locally_rejected_events_are_fetched_only_once() {
         gateway.has_exactly(name, &[&wanted[..], &missed[..]].concat()).await;
         gateway.wait_for_relay(name, is_caught_up).await;
         let again = relay.counts().events_sent - before;
-        // Without NIP-77, looking back reads the last six hours again.
-        let max = if *name == "paging" { 1_550 } else { 10 };
+        // Without NIP-77, looking back reads the last six hours again, and probes up to a quarter more.
+        let max = if *name == "paging" { 1_550 * 5 / 4 } else { 10 };
         assert!(again <= max, "{name}: {again} were sent for one that was missing");
     }
 }

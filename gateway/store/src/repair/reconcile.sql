@@ -63,6 +63,9 @@ INSERT OR IGNORE INTO private_topics (name, joined_at, state, peers, seen, is_le
     JOIN events ON events.row = memberships.event
     WHERE audience IN (1, -1) AND 'private_topics' IN (SELECT name FROM repair_damaged);
 
+-- The marks of a mailbox may name log entries that are lost now, and whose numbers are used again.
+UPDATE private_topics SET details = json_remove(details, '$.mailbox.progress') WHERE json_valid(details);
+
 -- Saved progress may cover events that are lost now. The time is above the numbers of entries that are lost, too.
 INSERT INTO refetch_journal (number, source, origin, since, until)
     SELECT max(unixepoch(), coalesce(max(number), 0) + 1), 'all', '', 0, unixepoch() FROM refetch_journal;

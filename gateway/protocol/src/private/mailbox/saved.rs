@@ -34,6 +34,7 @@ pub struct SavedMailbox {
     pub(super) newer_header: Option<SignedHeader>,
     /// The last entry of the gateway's journal after which the members were asked for all events again.
     pub(super) last_refetch: u64,
+    /// The store's repair deletes this field by its name.
     pub(super) progress: BTreeMap<MemberId, Progress>,
 }
 

@@ -114,7 +114,7 @@ pub struct StreamStatus {
     /// Late events may be missing, because `rates.look_back_bytes_per_day` is reached.
     pub look_back_limited: bool,
     /// `None` while nothing that was missed is being fetched.
-    pub progress: Option<FetchProgress>,
+    pub fetching: Option<FetchProgress>,
     /// `None` if the relays are configured.
     pub follow: Option<FollowStatus>,
 }
@@ -192,7 +192,7 @@ impl StreamStatus {
             lag_s: max(|up| up.lag_s),
             relays,
             look_back_limited: false,
-            progress: None,
+            fetching: None,
             follow: follow.map(Follow::status),
         }
     }
@@ -225,7 +225,7 @@ impl Stream {
         let is_fetching = self.config.direction.is_down() && status.is_fetching();
         StreamStatus {
             look_back_limited: self.look_back_quota.is_used_up(),
-            progress: is_fetching.then(|| status.estimate()),
+            fetching: is_fetching.then(|| status.estimate()),
             ..status
         }
     }

@@ -53,7 +53,7 @@ pub struct Timeline {
     pub complete: usize,
     /// `None` while nothing that was missed is being fetched.
     #[serde(default)]
-    progress: Option<FetchProgress>,
+    fetching: Option<FetchProgress>,
     /// Events that were stored since the stream started.
     pub new: u64,
     outbox: bool,
@@ -112,7 +112,7 @@ impl Timeline {
             authors: follow.authors,
             relays: status.relays.len(),
             complete: status.relays.iter().filter(|relay| relay.down.is_complete()).count(),
-            progress: status.progress.filter(|_| state == State::Fetching),
+            fetching: status.fetching.filter(|_| state == State::Fetching),
             new: status.new,
             details,
             ..Self::default()
@@ -224,7 +224,7 @@ impl Command for TimelineStatus {
             ("events", format!("{} new since the start", timeline.new)),
             ("outbox", if timeline.outbox { "on" } else { "off" }.to_owned()),
         ];
-        rows.extend(timeline.progress.map(|progress| ("progress", progress_text(progress))));
+        rows.extend(timeline.fetching.map(|progress| ("progress", progress_text(progress))));
         if timeline.visits.relays > 0 {
             let VisitStatus { relays, pending, failed } = timeline.visits;
             let relays = pluralize(relays as u64, "more relay", "more relays");

@@ -109,7 +109,7 @@ pub fn details(
         ("sent", plain(status.sent)),
         ("waiting", format!("{}, for {}", waiting(report), duration(status.lag_s))),
     ];
-    rows.extend(status.progress.map(|progress| ("fetching", progress_text(progress))));
+    rows.extend(status.fetching.map(|progress| ("fetching", progress_text(progress))));
     if *sends_old_fetched && config.direction.is_up() {
         rows.push(("sends", SENDS_OLD_FETCHED.to_owned()));
     }

@@ -904,6 +904,7 @@ declare namespace Reply {
 	};
 	type StreamReport = {
 		direction: Direction;
+		fetching: FetchProgress | null;
 		follow: FollowStatus | null;
 		key: string | null;
 		known: number;
@@ -911,7 +912,6 @@ declare namespace Reply {
 		look_back_limited: boolean;
 		name: string;
 		new: number;
-		progress: FetchProgress | null;
 		reason: string | null;
 		received: number;
 		refused: Record<string, number>;
@@ -996,6 +996,7 @@ declare namespace Reply {
 		complete: number;
 		default_topics: Array<TopicName>;
 		details: Array<string>;
+		fetching: FetchProgress | null;
 		index_relays: Array<string>;
 		keys: Array<PublicKey>;
 		new: number;
@@ -1003,7 +1004,6 @@ declare namespace Reply {
 		outbox: boolean;
 		polled: NamedAuthors | null;
 		problems: Array<string>;
-		progress: FetchProgress | null;
 		relays: number;
 		state: State;
 		visits: VisitStatus;

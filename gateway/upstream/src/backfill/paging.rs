@@ -78,7 +78,10 @@ impl Backfill<'_> {
         for ReadGap { part, span, holes, look_back } in gaps {
             let coverage = self.backfill.coverage(part).await?;
             let mut coverage = coverage.lock().await;
-            span.into_iter().for_each(|span| coverage.add(span));
+            if let Some(span) = span {
+                coverage.add(span);
+                self.status_tracker.catch_up(|status| status.reached = Some(span.from));
+            }
             coverage.cut(&holes);
             coverage.save(&*self.backfill.store).await;
             if let Some(span) = look_back {

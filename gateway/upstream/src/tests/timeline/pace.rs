@@ -65,7 +65,7 @@ async fn all_arrives_from_a_relay_with_a_read_budget() {
     all.iter().for_each(|event| relay.store(event));
 
     scene.start().await;
-    let is_complete = || scene.gateway.status("t")["progress"].is_null();
+    let is_complete = || scene.gateway.status("t")["fetching"].is_null();
     let deadline = Instant::now() + Duration::from_secs(900);
     while !is_complete() {
         assert!(Instant::now() < deadline, "{}", scene.gateway.status("t"));
@@ -97,9 +97,9 @@ async fn the_newest_notes_of_all_authors_come_first_and_the_status_has_an_estima
     }
     assert_eq!(gateway.count_stored(&new).await, new.len());
 
-    let progress = gateway.status("t")["progress"].take();
+    let progress = gateway.status("t")["fetching"].take();
     assert!((1..100).contains(&progress["percent"].as_u64().unwrap()), "{progress}");
     assert!((5..600).contains(&progress["remaining_s"].as_u64().unwrap()), "{progress}");
     super::settled(gateway).await;
-    assert!(gateway.status("t")["progress"].is_null());
+    assert!(gateway.status("t")["fetching"].is_null());
 }

@@ -7,7 +7,7 @@ use nostr_gateway_tests::{
     report, scripted::Script,
 };
 use nostr_sdk::{Event, Keys};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     bridge::{assert_has_exactly, beside, meet, settled, stream},
@@ -82,9 +82,14 @@ async fn two_bridges_of_one_relay_cause_no_loops_or_duplicates() {
     let delivered =
         settled("what the relay sends", QUIET, async || relay.counts().events_sent).await;
     assert!(delivered <= 3 * 2 * 3 * EACH as u64 / 2, "the relay sent {delivered}");
-    let before = (gossiped([&a, &b]).await, relay.counts().messages());
+    let transfers = || ["EVENT", "NEG-OPEN", "NEG-MSG"].map(|verb| relay.counts().verb(verb));
+    let before = (gossiped([&a, &b]).await, transfers(), relay.counts().requests.len());
     tokio::time::sleep(QUIET).await;
-    assert_eq!(relay.counts().messages() - before.1, 0, "the relay still gets messages");
+    assert_eq!(transfers(), before.1, "the relay still gets messages");
+    // A quiet subscription is tested, with a request for one event and its probe.
+    let requests = relay.counts().requests.split_off(before.2);
+    let is_test = |request: &Value| request[2]["limit"] == 1;
+    assert!(requests.len() <= 8 && requests.iter().all(is_test), "{requests:?}");
     assert!(gossiped([&a, &b]).await - before.0 <= 4, "events are still gossiped");
 
     // The same holds after a reconnection.

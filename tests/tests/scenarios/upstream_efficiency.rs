@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, ScriptedRelay, events, poll_until, scripted::Script,
+    Gateway, GatewayBuilder, RawClient, ScriptedRelay, events, poll_until, scripted::Script,
 };
 use nostr_sdk::{Event, Keys};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     GATEWAY,
@@ -63,11 +63,12 @@ async fn refused_events_are_not_fetched_again_after_reconnect() {
     assert_eq!(again["catch_up"]["fetched"], 0, "{again}");
     assert_eq!(again["refused"]["blocked"], first["refused"]["blocked"], "{again}");
 
-    // With other rules the events may be accepted.
+    // With other rules they are fetched again, also if the connection ends in the middle of that.
     gateway.command(&["plugin", "disable", "blocklist"]).await.assert_success();
+    relay.hang_up();
+    let mut client = RawClient::connect(&gateway.url()).await;
     poll_until("the rejected events are accepted", SOON, async || {
-        let relay = reconnect(&gateway, &relay).await;
-        (relay["new"] == 190).then_some(())
+        (client.count(&[json!({"kinds": [1]})]).await == 190).then_some(())
     })
     .await;
 }

@@ -57,6 +57,8 @@ pub struct Habits {
     /// noteguard's read budget, in bytes at once and each minute. An answer ends with a plain EOSE at the first
     /// event that does not fit.
     pub read_budget: Option<u64>,
+    /// Another device at the address has just read so much of it.
+    pub read_by_others: u64,
     /// A REQ is closed while less than 512 bytes of it are left. The reason names the budget.
     pub names_read_budget: bool,
     /// A NOTICE at the start of each connection.

@@ -86,7 +86,8 @@ impl Usage {
     /// What is left of the read budget.
     pub fn bytes_left(&self, habits: &Habits) -> f64 {
         let Some(budget) = habits.read_budget.map(|bytes| bytes as f64) else { return f64::MAX };
-        let (left, at) = self.bytes_left.unwrap_or((budget, Instant::now()));
+        let initial = (budget - habits.read_by_others as f64, self.started_at);
+        let (left, at) = self.bytes_left.unwrap_or(initial);
         budget.min(left + budget * at.elapsed().as_secs_f64() / 60.0)
     }
 

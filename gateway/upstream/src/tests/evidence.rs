@@ -47,6 +47,24 @@ fn cutting_relays() -> Vec<(&'static str, Script)> {
     ]
 }
 
+/// Relays at which another device has left the gateway only a part of the budget.
+pub fn shared_relays() -> impl Iterator<Item = (String, Script)> {
+    (30..300).step_by(22).map(|left_kb| {
+        let mut script = with_budget(true, Script::default());
+        script.habits.read_by_others = BUDGET - left_kb * 1_000;
+        (format!("{left_kb} kB left"), script)
+    })
+}
+
+/// 0.6 MB, which fit the whole budget. Every tenth note is as long as a follow list.
+pub fn mixed_notes(author: &Keys) -> Vec<Event> {
+    let note = |n: u64| {
+        let text = "x".repeat(if n % 10 == 9 { 22_000 } else { 300 });
+        events::event(author, 1, &text, &[&["t", "cats"]], events::now() - 7_200 - n * 8_000)
+    };
+    (0..200).map(note).collect()
+}
+
 /// 2.3 MB. Every tenth note is long, so that a cut leaves room for short ones.
 pub fn heavy_notes(author: &Keys) -> Vec<Event> {
     let note = |n: u64| {
@@ -123,6 +141,31 @@ async fn a_sync_gets_all_in_one_run() {
         let (result, counts) = sync_as(&gateway, down(&relay), None).await;
         assert!(result.is_ok() && counts["added"] == all.len(), "{name}: {result:?} {counts}");
         assert_eq!(counts["withheld"], 0, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_and_its_context_get_all_when_another_device_has_used_the_budget() {
+    let notes = mixed_notes(&Keys::generate());
+    let all = [heavy_answers(&notes[..50]), notes].concat();
+    for (name, script) in shared_relays() {
+        let gateway = Gateway::start().await;
+        let relay = Relay::new(script, &all);
+        gateway.apply(&[bridge(&relay, json!({}))]).await;
+        let status = truly_complete(&gateway, &all, &name).await;
+        assert!(status["catch_up"]["crowded_at"].is_null(), "{name}: {status}");
+        gateway.apply(&[]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sync_gets_all_when_another_device_has_used_the_budget() {
+    let all = mixed_notes(&Keys::generate());
+    for (name, script) in shared_relays() {
+        let gateway = Gateway::start().await;
+        let relay = Relay::new(script, &all);
+        let (result, counts) = sync_as(&gateway, down(&relay), None).await;
+        assert!(result.is_ok() && counts["added"] == all.len(), "{name}: {result:?} {counts}");
     }
 }
 

@@ -8,7 +8,9 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{
-    Gateway, Relay, events, notes,
+    Gateway, Relay,
+    context::aged,
+    events, notes,
     scripted::{Habits, Script},
     stream,
 };
@@ -46,6 +48,34 @@ async fn a_forgotten_subscription_is_repaired_and_its_events_are_fetched() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn late_events_of_a_forgotten_subscription_are_fetched() {
+    const HOUR_S: u64 = 3_600;
+    // The ages of the relay's newest event and of the late one, and the minutes until that one is here.
+    for (kind, newest_s, late_s, minutes) in
+        [(1, 3 * HOUR_S, HOUR_S, 6), (1_059, 45 * HOUR_S, 40 * HOUR_S, 6), (1_059, 0, 40 * HOUR_S, 1_440)]
+    {
+        let (gateway, author) = (Gateway::start().await, Keys::generate());
+        let mut all = vec![aged(&author, kind, &[], newest_s)];
+        let relay = Relay::new(Script::default(), &all);
+        gateway.apply(&[stream("s", &relay, json!({"filter": {"kinds": [kind]}}))]).await;
+        sleep(60 * MINUTE).await;
+
+        relay.forget_subscriptions();
+        all.push(aged(&author, kind, &[], late_s));
+        relay.publish(all.last().unwrap());
+        sleep(6 * MINUTE).await;
+
+        // No test has found an event of this time.
+        all.push(aged(&author, kind, &[], 99 * HOUR_S));
+        relay.publish(all.last().unwrap());
+        sleep((minutes - 5) * MINUTE).await;
+        let received = &gateway.status("s")["new"];
+        assert_eq!(*received, all.len(), "kind {kind}, {late_s} s late");
+        gateway.apply(&[]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_quiet_relay_is_no_problem_and_gets_few_requests() {
     let gateway = Gateway::start().await;
     let relay = Relay::new(Script::default(), &notes(3, events::now() - 10_000));
@@ -55,7 +85,8 @@ async fn a_quiet_relay_is_no_problem_and_gets_few_requests() {
     let before = relay.counts().verb("REQ");
     sleep(60 * MINUTE).await;
     let requests = relay.counts().verb("REQ") - before;
-    assert!((12..=24).contains(&requests), "{requests}");
+    // Every five minutes: the test, its evidence, and the new subscription.
+    assert!((12..=36).contains(&requests), "{requests}");
     assert_eq!(gateway.status("s")["relays"][0]["state"], "live");
     assert_eq!(gateway.streams.problems().await.unwrap(), []);
 }

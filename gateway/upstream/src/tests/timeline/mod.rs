@@ -244,6 +244,33 @@ fn count_pages(relay: &Relay, author: &Keys) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deletions_of_an_unfollowed_author_still_arrive() {
+    for away in [Duration::ZERO, Duration::from_secs(35 * DAY_S)] {
+        let mut scene = Scene::new(Gateway::start().await);
+        let home = Relay::empty();
+        let [_, former] = [(); 2].map(|()| scene.friend(&[&home]));
+        let notes = [DAY_S, 2 * DAY_S].map(|age_s| note_at(&home, &former, age_s));
+        scene.start().await;
+        assert_eq!(scene.gateway.count_stored(&notes).await, 2);
+
+        scene.follows.pop();
+        scene.own.publish(&scene.follow_list(0));
+        sleep(Duration::from_secs(DAY_S + HOUR_S)).await;
+        scene.gateway.apply(&[]).await;
+
+        let [deletion, unrelated] = [&notes[0], &aged(&former, 1, &[], 9)]
+            .map(|target| aged(&former, 5, &[&["e", &target.id.to_hex()]], 0));
+        let unwanted = [unrelated, aged(&former, 1, &[], 0)];
+        unwanted.iter().chain([&deletion]).for_each(|event| home.store(event));
+        sleep(away).await;
+        scene.resume().await;
+        assert_eq!(scene.gateway.count_stored(&notes).await, 1, "after {away:?}");
+        assert_eq!(scene.gateway.count_stored(&unwanted).await, 0);
+        scene.gateway.apply(&[]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unbanned_author_is_read_again_from_open_and_visited_relays() {
     let mut scene = Scene::new(Gateway::start().await);
     let [open, visited] = [(); 2].map(|()| Relay::empty());

@@ -11,7 +11,7 @@ use crate::tests::{
     Gateway, Relay,
     context::aged,
     events,
-    evidence::{heavy_answers, heavy_notes, with_budget},
+    evidence::{heavy_answers, heavy_notes, mixed_notes, shared_relays, with_budget},
     scripted::{Document, Script},
 };
 
@@ -72,6 +72,20 @@ async fn all_arrives_from_a_relay_with_a_read_budget() {
         sleep(Duration::from_secs(1)).await;
     }
     assert_eq!(scene.gateway.count_stored(&all).await, all.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_arrives_when_another_device_has_used_the_read_budget() {
+    for (name, script) in shared_relays() {
+        let mut scene = Scene::new(Gateway::start().await);
+        let relay = Relay::new(script, &[]);
+        let notes = mixed_notes(&scene.friend(&[&relay]));
+        notes.iter().for_each(|note| relay.store(note));
+
+        scene.start().await;
+        assert_eq!(scene.gateway.count_stored(&notes).await, notes.len(), "{name}");
+        scene.gateway.apply(&[]).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

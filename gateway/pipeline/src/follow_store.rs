@@ -28,10 +28,12 @@ pub enum GroupPurpose {
     Lists = 1,
     /// The answers to their notes, which are read elsewhere.
     Answers = 2,
+    /// Their requests to delete or to vanish. They are no longer followed, but the relay has delivered their posts.
+    Deletions = 3,
 }
 
 impl GroupPurpose {
-    pub const ALL: [Self; 3] = [Self::Notes, Self::Lists, Self::Answers];
+    pub const ALL: [Self; 4] = [Self::Notes, Self::Lists, Self::Answers, Self::Deletions];
 }
 
 /// Authors that are queried at one relay together.

@@ -1,6 +1,6 @@
 //! Connects the mailboxes of private topics with their relays.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use futures_util::{
     FutureExt, StreamExt,
@@ -85,12 +85,12 @@ fn unreachable(error: &RelayClientError) -> RelayError {
 impl MailConnection for Connection {
     fn fetch<'a>(&'a self, filter: &'a Filter) -> BoxFuture<'a, Result<Vec<Event>, RelayError>> {
         Box::pin(async move {
-            let mut events = Vec::new();
+            let (mut events, mut ids) = (Vec::new(), HashSet::new());
             let mut filter = filter.clone();
             loop {
                 let pages = pages(&filter, self.limits().events);
                 let fetch = Connection::fetch(self, &pages, Priority::Owner).for_each(|event| {
-                    if event.json().len() <= MAX_SLOT_EVENT_BYTES {
+                    if event.json().len() <= MAX_SLOT_EVENT_BYTES && ids.insert(event.id) {
                         events.push(event);
                     }
                 });

@@ -9,6 +9,7 @@ use crate::backfill::NOSTR_EPOCH;
 
 /// Less says too little about the rest.
 const MIN_SHARE_FOR_ESTIMATE: f64 = 0.02;
+const HOUR_S: f64 = 3_600.0;
 
 /// How far a stream has come with what it has missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -47,8 +48,14 @@ impl Stage {
 
 /// The share of a span that lies after a time. Reading goes from the newest events to the oldest.
 pub fn share_read(span: Span, reached: u64) -> f64 {
-    let length = span.until.saturating_sub(span.from.max(NOSTR_EPOCH)).max(1);
-    (span.until.saturating_sub(reached) as f64 / length as f64).min(1.0)
+    let length = span.until.saturating_sub(span.from.max(NOSTR_EPOCH)).max(1) as f64;
+    let read = (span.until.saturating_sub(reached) as f64).min(length);
+    if span.from > NOSTR_EPOCH {
+        return read / length;
+    }
+
+    // No one knows where a whole history begins. A day is about as likely as a month, or as years.
+    (read / HOUR_S).ln_1p() / (length / HOUR_S).ln_1p()
 }
 
 impl FetchProgress {
@@ -59,6 +66,29 @@ impl FetchProgress {
         Self {
             percent: (percent as u8).min(99),
             remaining_s: open.iter().filter_map(|stage| stage.remaining_s()).max(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_share_of_a_whole_history_grows_from_its_first_day() {
+        const DAY_S: u64 = 86_400;
+        let until = NOSTR_EPOCH + 2_000 * DAY_S;
+        for (from, days_read, percent) in [
+            (until - 30 * DAY_S, 0, 0),
+            (until - 30 * DAY_S, 15, 50),
+            (until - 30 * DAY_S, 31, 100),
+            (0, 0, 0),
+            (0, 1, 29),
+            (0, 30, 61),
+            (0, 2_000, 100),
+        ] {
+            let share = share_read(Span { from, until }, until - days_read * DAY_S);
+            assert_eq!((100.0 * share) as u8, percent, "{days_read} days since {from}");
         }
     }
 }

@@ -18,6 +18,8 @@ use super::{
 /// How far back deletion and vanish requests are fetched at first if the filter names no authors: a public relay has
 /// very many. What older requests deleted is no longer on that relay.
 pub(crate) const DELETION_LOOKBACK_S: u64 = 30 * 86_400;
+/// A gift wrap is dated up to this long before it is sent (NIP-59).
+const GIFT_WRAP_BACKDATING_S: u64 = 2 * 86_400;
 /// Makes the cursor of these requests differ from that of the query they belong to.
 const OF_REQUESTS: QueryPartId = 0x7265_7175_6573_7473;
 
@@ -67,6 +69,17 @@ impl QueryPart {
         std::iter::once(events).chain(requests).collect()
     }
 
+    /// The requests of authors whose events are no longer read. A deletion counts only if its target is stored.
+    pub fn of_former_authors(authors: Vec<PublicKey>, part: QueryPartId) -> Self {
+        let kinds = Some(vec![kinds::DELETION, kinds::VANISH]);
+        Self {
+            filter: Filter { kinds, authors: Some(authors), ..Filter::default() },
+            concerning: Some(Filter { authors: Some(Vec::new()), ..Filter::default() }),
+            history: History::All,
+            part,
+        }
+    }
+
     /// The queries of a stream with configured relays. They include the requests that affect what it has read earlier.
     pub fn of_stream(config: &UpstreamConfig, earlier: Option<&EarlierReading>) -> Vec<Self> {
         let (filter, history) = (&config.filter, config.history_down());
@@ -112,6 +125,15 @@ impl QueryPart {
             .kinds
             .as_ref()
             .is_none_or(|kinds| kinds.iter().any(|kind| context::has_context(*kind)))
+    }
+
+    pub fn names_gift_wraps(&self) -> bool {
+        self.filter.kinds.as_ref().is_some_and(|selected| selected.contains(&kinds::GIFT_WRAP))
+    }
+
+    /// How long before its arrival at the relay one of its events may be dated, and still be looked for.
+    pub fn look_back_s(&self) -> u64 {
+        if self.names_gift_wraps() { LOOK_BACK_S + GIFT_WRAP_BACKDATING_S } else { LOOK_BACK_S }
     }
 
     /// Whether it is one of the queries among which many followed authors are divided.

@@ -29,6 +29,8 @@ pub struct Habits {
     /// A REQ is closed if a list in a filter is longer, or if this many subscriptions are open.
     pub max_values: Option<usize>,
     pub max_subscriptions: Option<usize>,
+    /// A REQ with more filters is closed, as by strfry's optional validation.
+    pub max_filters: Option<usize>,
     /// A filter with more kinds, or more tag values, gets a NOTICE in place of its stored events. EOSE follows.
     pub max_kinds: Option<usize>,
     pub max_tag_values: Option<usize>,

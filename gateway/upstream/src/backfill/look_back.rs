@@ -120,7 +120,7 @@ impl BackfillState {
     pub async fn plan_reconnect(&self, wanted: &QueryPart) -> Result<bool, StoreError> {
         let complete = self.coverage(wanted.part).await?.lock().await.spans().pop();
         let span = complete.map(|Span { until, .. }| Span {
-            from: until.saturating_sub(LOOK_BACK_S),
+            from: until.saturating_sub(wanted.look_back_s()),
             // The backfill reads the rest.
             until: until.saturating_sub(coverage::OVERLAP),
         });

@@ -73,7 +73,13 @@ impl<'r> Pager<'r> {
             is_taken
         };
         let reply = query(fetch, intake_batch, mark, takes_new).await?;
-        Ok(PageProgress { submitted, ..self.advance(&reply)? })
+        let progress = self.advance(&reply)?;
+
+        // An answer that a read budget has cut looks like a crowded second.
+        if !progress.cut_seconds.is_empty() {
+            intake_batch.drain_while(self.batch.check()).await??;
+        }
+        Ok(PageProgress { submitted, ..progress })
     }
 
     /// The next query. Pass its events to [`Self::record`], and its end to [`Self::advance`].

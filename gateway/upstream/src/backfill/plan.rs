@@ -140,10 +140,13 @@ impl Plan {
         self.max_count
     }
 
-    /// With so many events, the answer to the next query is taken to be cut, and later queries cover its rest.
+    /// With so many events, the answer to the next query needs no evidence. A page is then taken to be cut, and later
+    /// queries cover its rest.
     pub fn full_answer(&self) -> u64 {
         match self.tasks.last() {
             Some(Task { step: Step::Page { .. }, .. }) => self.max_count.max(MIN_CAP),
+            // It looks for a fault of the relay, and ends nothing.
+            Some(Task { step: Step::Sample { .. }, .. }) => 0,
             _ => u64::MAX,
         }
     }

@@ -51,6 +51,7 @@ impl AssignmentInput<'_> {
             self.add_answers(&mut all);
         }
         self.add_lists(&mut all);
+        self.add_deletions(&mut all);
         all
     }
 
@@ -136,6 +137,19 @@ impl AssignmentInput<'_> {
             if self.prune_at.is_none() {
                 query.lists.extend(asked.authors(GroupPurpose::Lists).filter(is_followed));
             }
+        }
+    }
+
+    /// The posts of former follows stay stored, so their deletions must still come. No relay is contacted only for that.
+    fn add_deletions(&self, all: &mut Assignments) {
+        for (relay, query) in all {
+            let Some(asked) = self.asked.get(relay) else { continue };
+            let has_posts = |author: &&PublicKey| self.latest_posts.at(relay, author).is_some();
+            let carried = asked.authors(GroupPurpose::Notes).filter(has_posts);
+            let all_carried = carried.chain(asked.authors(GroupPurpose::Deletions));
+            query
+                .deletions
+                .extend(all_carried.filter(|author| self.author_lists.is_stranger(author)));
         }
     }
 

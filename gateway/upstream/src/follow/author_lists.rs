@@ -104,6 +104,11 @@ impl AuthorLists {
         &self.authors
     }
 
+    /// Whether an author is neither followed nor banned.
+    pub fn is_stranger(&self, author: &PublicKey) -> bool {
+        !self.authors.contains(author) && !self.banned.contains(author)
+    }
+
     /// The read and write relays of the keys themselves.
     pub fn own_relays(&self) -> impl Iterator<Item = &RelayAddress> {
         let lists = self.roots.iter().filter_map(|root| self.relays.get(root));

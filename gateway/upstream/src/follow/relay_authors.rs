@@ -30,6 +30,8 @@ pub struct PlannedQuery {
     pub lists: BTreeSet<PublicKey>,
     /// Authors whose notes are read elsewhere, and get their answers here.
     pub answers: BTreeSet<PublicKey>,
+    /// Former follows, whose deletions are wanted.
+    pub deletions: BTreeSet<PublicKey>,
     /// Other relays are chosen by these lists, so they go before the notes.
     pub lists_first: bool,
     /// Whether the lists of the followed keys are wanted.
@@ -42,7 +44,7 @@ pub struct PlannedQuery {
 #[derive(Debug, Clone, Default)]
 pub struct RelayAuthors {
     /// By [`GroupPurpose`].
-    groups: [Vec<Group>; 3],
+    groups: [Vec<Group>; GroupPurpose::ALL.len()],
     lists_first: bool,
     follows: bool,
     own: bool,
@@ -85,12 +87,14 @@ impl RelayAuthors {
             (GroupPurpose::Notes, &query.notes),
             (GroupPurpose::Lists, &query.lists),
             (GroupPurpose::Answers, &query.answers),
+            (GroupPurpose::Deletions, &query.deletions),
         ] {
             let groups = &mut self.groups[purpose as usize];
             let before = Vec::from_iter(groups.iter().map(|group| group.id));
             regrouped.has_changed |= groups::regroup(groups, authors, now);
-            regrouped.has_new_authors |= purpose != GroupPurpose::Lists
-                && groups.iter().any(|group| !before.contains(&group.id));
+            regrouped.has_new_authors |=
+                matches!(purpose, GroupPurpose::Notes | GroupPurpose::Answers)
+                    && groups.iter().any(|group| !before.contains(&group.id));
         }
         regrouped
     }
@@ -192,6 +196,10 @@ impl RelayAuthors {
         }
         // Last, because years of them must not delay the lists.
         wanted.extend(own);
+        for group in self.groups(GroupPurpose::Deletions) {
+            let authors = group.authors.iter().copied().collect();
+            wanted.push(QueryPart::of_former_authors(authors, part(b"deletions", 0, group.id)));
+        }
         let answered = self.answered(config);
         RelayQuery { wanted, answered, events_per_s: config.rates.down_events_per_s }
     }

@@ -15,7 +15,7 @@ use tokio::{
 
 use super::{Signals, UpstreamRelay};
 use crate::{
-    backfill::{Backfill, BackfillError, LOOK_BACK_S},
+    backfill::{Backfill, BackfillError},
     progress::Stage,
     relay_query::{QueryPart, RelayQuery},
     relays::{Cause, Connection, RelayClientError},
@@ -179,12 +179,16 @@ impl BackfillRun<'_> {
         let mut gaps = self.signals.take_gaps();
         // Gaps that wait for their evidence were read under the former rules, and must be saved first.
         if self.backfill.unconfirmed().is_empty() {
+            let mut unwatched = self.signals.take_lost();
             let is_daily = unix_now().abs_diff(self.looked_back_at) >= LOOK_BACK_INTERVAL_S;
+            if is_daily {
+                unwatched.extend(self.daily_look_backs(wanted));
+            }
+
             let has_lifted = self.lifted.has_changed().unwrap_or(false);
-            if is_daily || has_lifted {
+            if is_daily || has_lifted || !unwatched.is_empty() {
                 self.lifted.mark_unchanged();
-                let since = is_daily.then(|| mem::replace(&mut self.looked_back_at, unix_now()));
-                gaps.extend(self.plan_look_backs(wanted, since).await);
+                gaps.extend(self.plan_look_backs(wanted, &unwatched).await);
             }
             if has_lifted && let Some(context) = &self.relay.source.context {
                 context.read_journal(self.relay).await;
@@ -224,19 +228,27 @@ impl BackfillRun<'_> {
         }
     }
 
+    /// The queries that may have missed late events unnoticed, each with the time of the last daily look-back.
+    fn daily_look_backs(&mut self, wanted: &[QueryPart]) -> Vec<(QueryPartId, u64)> {
+        let since = mem::replace(&mut self.looked_back_at, unix_now());
+        let polled = self.relay.polled();
+
+        // No test of a subscription finds a missed gift wrap that is dated before the others.
+        let is_due = |query: &&QueryPart| polled.contains(&query.part) || query.names_gift_wraps();
+        wanted.iter().filter(is_due).map(|query| (query.part, since)).collect()
+    }
+
     /// Returns the queries that must look back. They are backfilled first, because NIP-77 may make it needless.
-    /// Those without a live subscription read the time again that they have polled since `polled_since`.
+    /// `unwatched` says since when no subscription may have seen the late events of a query.
     async fn plan_look_backs(
         &self,
         wanted: &[QueryPart],
-        polled_since: Option<u64>,
+        unwatched: &HashMap<QueryPartId, u64>,
     ) -> Vec<QueryPartId> {
-        let polled = self.relay.polled();
-        let span = polled_since
-            .map(|since| Span { from: since.saturating_sub(LOOK_BACK_S), until: unix_now() });
         let mut parts = Vec::new();
         for query in wanted {
-            let span = if polled.contains(&query.part) { span } else { None };
+            let from = unwatched.get(&query.part).map(|at| at.saturating_sub(query.look_back_s()));
+            let span = from.map(|from| Span { from, until: unix_now() });
             // The store logs why it fails.
             let _ = self.relay.backfill.plan_look_back(query, span).await;
             if self.relay.backfill.must_look_back(query.part) {

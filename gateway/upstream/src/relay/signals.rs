@@ -1,7 +1,7 @@
 //! Signals between the two halves of a connection: live subscriptions and backfill.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     sync::atomic::{AtomicU64, Ordering},
 };
 
@@ -20,6 +20,8 @@ pub(super) struct Signals {
     /// Queries whose events may have been missed since.
     gaps: Mutex<HashSet<QueryPartId>>,
     gap: Notify,
+    /// Queries whose subscription the relay has lost, each with a time before that, in Unix seconds.
+    lost: Mutex<HashMap<QueryPartId, u64>>,
 }
 
 impl Signals {
@@ -63,6 +65,20 @@ impl Signals {
         self.set_idle(false);
         self.gaps.lock().extend(parts);
         self.gap.notify_one();
+    }
+
+    /// Like [`Self::missed`], but for so long that late events may be among them.
+    pub fn lost(&self, parts: impl Iterator<Item = QueryPartId> + Clone, since: u64) {
+        let mut lost = self.lost.lock();
+        for part in parts.clone() {
+            lost.entry(part).or_insert(since);
+        }
+        drop(lost);
+        self.missed(parts);
+    }
+
+    pub fn take_lost(&self) -> HashMap<QueryPartId, u64> {
+        std::mem::take(&mut *self.lost.lock())
     }
 
     pub fn take_gaps(&self) -> HashSet<QueryPartId> {

@@ -4,12 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_protocol::Filter;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::MutexGuard,
+    time::{Instant, sleep_until},
+};
 
 use super::{
     Access, NegError, NegSession, Priority, Purpose, RelayClientError, RelayClientStats,
     RemoteLimits, RemoteRelay, RequestLimits, Unavailable, is_rate_limit,
-    known_events::LatestEvent,
+    known_events::KnownEvents,
     limits::{Fitted, GUESS_TTL, LIMIT_TTL, Limit},
     link::{Client, Link},
     pacing::{Lane, Ticket},
@@ -25,7 +28,7 @@ struct Lease {
     relay: Arc<RemoteRelay>,
     link: Arc<Link>,
     treatment: Arc<Mutex<Treatment>>,
-    latest_event: Arc<Mutex<LatestEvent>>,
+    known_events: Arc<Mutex<KnownEvents>>,
     purpose: Purpose,
     is_guest: bool,
     is_owner: bool,
@@ -61,13 +64,13 @@ impl Lease {
         }
 
         // A probe must not tie private work to other work.
-        let latest_event =
-            if access.is_private { Arc::default() } else { treatment.lock().latest_event.clone() };
+        let known_events =
+            if access.is_private { Arc::default() } else { treatment.lock().known_events.clone() };
         Self {
             relay,
             link,
             treatment,
-            latest_event,
+            known_events,
             purpose,
             is_guest: access.is_guest,
             is_owner: false,
@@ -239,8 +242,8 @@ impl Connection {
         &self.0.treatment
     }
 
-    pub(super) fn latest_event(&self) -> &Mutex<LatestEvent> {
-        &self.0.latest_event
+    pub(super) fn known_events(&self) -> &Mutex<KnownEvents> {
+        &self.0.known_events
     }
 
     pub(super) fn purpose(&self) -> Purpose {
@@ -271,11 +274,34 @@ impl Connection {
         }
     }
 
+    /// The bytes of the stored events on this connection, and how often the relay has cut an answer on any.
+    pub(super) fn stored_bytes_and_cuts(&self) -> (u64, u64) {
+        let stored_bytes = self.link().usage.lock().stored_bytes;
+        (stored_bytes, self.relay().meter.lock().cuts())
+    }
+
+    /// Waits until a relay with a read budget has room for a request, and answers no other. Otherwise no one would know
+    /// how much of the budget an answer has had. Hold the result until the answer has ended.
+    pub(super) async fn wait_for_budget(&self, priority: Priority) -> Option<MutexGuard<'_, ()>> {
+        let relay = self.relay();
+        while priority != Priority::Probe && relay.read_budget().is_some() {
+            let reading = relay.reading.lock().await;
+            let due = relay.reading_due(priority);
+            if due <= Instant::now() {
+                return Some(reading);
+            }
+
+            // More urgent requests may be due sooner.
+            drop(reading);
+            sleep_until(due).await;
+        }
+        None
+    }
+
     /// Records that the relay has cut an answer. It may have named its read budget.
     pub(super) fn record_cut(&self, named: Option<usize>) {
         let relay = self.relay();
         tracing::debug!(url = &*relay.url, "the relay has cut an answer");
-        self.link().usage.lock().cuts += 1;
 
         let learned = relay.meter.lock().record_cut(named);
         if let Some(bytes) = learned.filter(|bytes| relay.read_budget() != Some(*bytes)) {

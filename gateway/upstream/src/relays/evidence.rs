@@ -2,6 +2,7 @@
 //!
 //! So an answer counts only if the relay still sends events right after it. The answers to later requests often show
 //! that. Otherwise a probe asks for events that the relay is known to have, once for a whole [`Batch`] of answers.
+//! An answer that ends with its [marker](super::markers) needs neither.
 
 use std::{sync::Arc, time::Duration};
 
@@ -62,7 +63,7 @@ struct Doubt {
     /// They are whole once the connection has brought this total of stored events, in bytes.
     due_bytes: u64,
     probe_at: Instant,
-    /// The cuts on the connection before the first of them.
+    /// The cuts of the relay before the first of them.
     cuts: u64,
     /// The first filters of the first requests without events, and when the last one ended, in Unix seconds.
     unmatched: Vec<Filter>,
@@ -103,6 +104,15 @@ impl Batch {
         Ok(self.shared.state().failure.take().map_or(Ok(()), Err))
     }
 
+    /// Like [`Self::confirm`], but a failure stays, so that the batch's owner learns of it, too.
+    ///
+    /// # Errors
+    /// When the connection has ended.
+    pub async fn check(&self) -> Result<Verdict, RelayClientError> {
+        Box::pin(self.shared.settle()).await?;
+        Ok(self.failure().map_or(Ok(()), Err))
+    }
+
     /// Why earlier answers are in doubt for good.
     pub(super) fn failure(&self) -> Option<Cause> {
         self.shared.state().failure.clone()
@@ -112,7 +122,7 @@ impl Batch {
     pub(super) fn add(&self, filters: Vec<Filter>, events: u64) {
         let connection = self.connection();
         let required = connection.relay().meter.lock().required_evidence();
-        let (received, cuts) = connection.link().stored_bytes_and_cuts();
+        let (received, cuts) = connection.stored_bytes_and_cuts();
         let mut doubt = Doubt {
             due_bytes: received + required.bytes,
             probe_at: Instant::now() + required.within,
@@ -140,7 +150,7 @@ impl Batch {
 impl Shared {
     /// The state, after what the connection has shown since the last call.
     fn state(&self) -> parking_lot::MutexGuard<'_, State> {
-        let (received, cuts) = self.connection.link().stored_bytes_and_cuts();
+        let (received, cuts) = self.connection.stored_bytes_and_cuts();
         let mut state = self.state.lock();
         if state.waiting.take_if(|doubt| doubt.cuts != cuts).is_some() {
             state.failure = Some(Cause::Cut);
@@ -189,16 +199,28 @@ impl Shared {
 
     async fn probe(&self, doubt: &Doubt) -> Result<Verdict, RelayClientError> {
         let link = self.connection.link();
-        let missing = doubt.due_bytes.saturating_sub(link.stored_bytes_and_cuts().0);
+        let missing = doubt.due_bytes.saturating_sub(self.connection.stored_bytes_and_cuts().0);
         let long = if missing > 1 { link.longest_answer.lock().probe(missing) } else { None };
-        let Some(filter) = long.or_else(|| self.connection.latest_event().lock().probe()) else {
+        let is_long = long.is_some();
+        let Some(filter) = long.or_else(|| self.connection.known_events().lock().latest.probe())
+        else {
             return self.repeat(doubt).await;
         };
 
-        // A few of the events may have been deleted.
-        let expected = (filter.limit.unwrap_or(1) * 3).div_ceil(4);
-        match self.ask(vec![filter], doubt).await? {
-            Ok(times) if times.len() as u64 >= expected => {
+        let mut expected = filter.limit.unwrap_or(1);
+        let mut answer = self.ask(vec![filter], doubt).await?;
+
+        // Some relays count hidden events against a limit, so only the request itself is known to bring them.
+        let whole = link.longest_answer.lock().whole().filter(|_| is_long);
+        if let Some((filter, events)) = whole
+            && answer.as_ref().is_ok_and(|times| !has_most(times, expected))
+        {
+            expected = events;
+            answer = self.ask(vec![filter], doubt).await?;
+        }
+
+        match answer {
+            Ok(times) if has_most(&times, expected) => {
                 self.connection.relay().meter.lock().record_evidence();
                 Ok(Ok(()))
             }
@@ -206,7 +228,7 @@ impl Shared {
                 // The events may also be gone, so they must not fail each later probe.
                 *link.longest_answer.lock() = LongestAnswer::default();
                 if times.is_empty() {
-                    self.connection.latest_event().lock().record_missing();
+                    self.connection.known_events().lock().latest.record_missing();
                 }
                 Ok(Err(self.cut()))
             }
@@ -252,7 +274,7 @@ impl Shared {
 
             attempts += 1;
             match cause {
-                _ if self.connection.link().stored_bytes_and_cuts().1 != doubt.cuts => {
+                _ if self.connection.stored_bytes_and_cuts().1 != doubt.cuts => {
                     return Ok(Err(Cause::Cut));
                 }
                 Some(Cause::RateLimited(_)) if attempts <= MAX_RATE_LIMITED => {}
@@ -266,4 +288,9 @@ impl Shared {
         self.connection.record_cut(None);
         Cause::Cut
     }
+}
+
+/// A few of the expected events may have been deleted.
+const fn has_most(times: &[u64], expected: u64) -> bool {
+    times.len() as u64 * 4 >= expected * 3
 }

@@ -21,8 +21,10 @@ const MAX_NARROWINGS: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// If the relay refuses this many filters and answers none, the others are not tried.
 const MAX_REFUSED_FILTERS: u32 = 3;
-/// How often a fetch begins again whose answer the relay has cut to nothing. The pauses take half a minute.
+/// How often a fetch repeats what the relay has cut to almost nothing. The pauses take half a minute.
 const MAX_RESTARTS: u32 = 5;
+/// With so many events of a cut answer, the caller does better to ask for the rest.
+const MIN_USEFUL_EVENTS: u64 = 10;
 /// A relay that ignores requests with no longer list than this does not do so for their size.
 const SMALL_LIST: usize = 10;
 
@@ -50,7 +52,7 @@ pub enum Fetched {
 /// Who confirms the short answers of a fetch.
 enum Evidence<'c> {
     /// The fetch itself, at its end. It keeps its filters to begin again.
-    Own { batch: Batch, filters: Vec<Filter>, restarts: u32 },
+    Own { batch: Batch, filters: Vec<Filter> },
     /// The caller, who takes an answer of `full` events to be cut in any case.
     Deferred { batch: &'c Batch, full: u64 },
 }
@@ -64,10 +66,13 @@ pub struct Fetch<'c> {
     /// For the first of them.
     request: Option<StoredRequest<'c>>,
     max_filters: usize,
+    /// Its answers need evidence, and the relay has not refused a request with a marker.
+    may_use_markers: bool,
     /// How often the first of them was refused for the rate, and whether it was repeated for another cause.
     rate_limited: u32,
     is_repeated: bool,
     narrowings: u32,
+    restarts: u32,
     answered_requests: u32,
     refused_filters: u32,
     is_exhaustive: bool,
@@ -81,7 +86,7 @@ impl Connection {
     /// Prepares a fetch of stored events. A filter that exceeds the relay's limits is cut, and its `limit` then
     /// applies to each piece.
     pub fn fetch(&self, filters: &[Filter], priority: Priority) -> Fetch<'_> {
-        let evidence = Evidence::Own { batch: self.batch(), filters: filters.into(), restarts: 0 };
+        let evidence = Evidence::Own { batch: self.batch(), filters: filters.into() };
         Fetch::new(self, filters, priority, evidence)
     }
 }
@@ -101,6 +106,7 @@ impl<'c> Fetch<'c> {
         priority: Priority,
         evidence: Evidence<'c>,
     ) -> Self {
+        let needs_evidence = !matches!(evidence, Evidence::Deferred { full: 0, .. });
         Self {
             connection,
             evidence,
@@ -108,9 +114,11 @@ impl<'c> Fetch<'c> {
             pending: filters.iter().flat_map(|filter| connection.fit(filter)).collect(),
             request: None,
             max_filters: MAX_FILTERS,
+            may_use_markers: needs_evidence,
             rate_limited: 0,
             is_repeated: false,
             narrowings: 0,
+            restarts: 0,
             answered_requests: 0,
             refused_filters: 0,
             is_exhaustive: false,
@@ -133,49 +141,88 @@ impl<'c> Fetch<'c> {
                 if self.pending.is_empty() && self.finish().await? {
                     return Ok(Fetched::End(self.answer()));
                 }
-                let sending =
-                    StoredRequest::send(self.connection, self.next_filters(), self.priority);
-                self.request = Some(sending.await?);
+                self.request = Some(self.send_next().await?);
                 continue;
             };
-            let step = request.next().await?;
-            if let Step::Event(event) = step {
-                self.has_events = true;
-                return Ok(Fetched::Event(event));
-            }
-            let count = request.subscription.filters().len();
-            self.mismatched += request.subscription.mismatched();
-            match step {
-                Step::Failed(cause) => {
-                    let mut refused = RefusedRequest::of(&request.subscription, cause);
-                    refused.is_repeated = self.is_repeated;
-                    self.request = None;
-                    // Boxed, because it is large and rare.
-                    Box::pin(self.handle_failure(refused)).await?;
+
+            match request.next().await? {
+                Step::Event(event) => {
+                    self.has_events = true;
+                    return Ok(Fetched::Event(event));
                 }
-                Step::Whole { is_exhaustive } => {
-                    let unmatched = request.subscription.take_unmatched();
-                    let short = (!is_exhaustive && !request.is_full())
-                        .then(|| (request.subscription.filters().to_vec(), request.events));
-                    self.request = None;
-                    if let Some((filters, events)) = short
-                        && let Err(cause) = self.require_evidence(filters, events).await?
-                    {
-                        self.give_up(cause);
-                        continue;
-                    }
-                    if self.connection.find_silent_limit(&unmatched, self.priority).await? {
-                        self.fit_again();
-                        continue;
-                    }
-                    self.connection.relay().save_limits().await;
-                    self.is_exhaustive = is_exhaustive && self.answered_requests == 0;
-                    self.answered_requests += 1;
-                    self.advance(count);
-                }
-                Step::Event(_) => {}
+                // Boxed, because it is large and rare.
+                Step::Failed(cause) => Box::pin(self.end_failed_request(cause)).await?,
+                Step::Whole { is_exhaustive } => self.end_request(is_exhaustive).await?,
             }
         }
+    }
+
+    async fn send_next(&self) -> Result<StoredRequest<'c>, RelayClientError> {
+        let filters = self.next_filters();
+        let marker = self.connection.marker_for(&filters).filter(|_| self.may_use_markers);
+        StoredRequest::send_with_marker(self.connection, filters, marker, self.priority).await
+    }
+
+    /// Goes on after an EOSE.
+    async fn end_request(&mut self, is_exhaustive: bool) -> Result<(), RelayClientError> {
+        let Some(mut request) = self.request.take() else { return Ok(()) };
+        self.mismatched += request.subscription.mismatched();
+        let filters = request.filters().to_vec();
+        let mut unmatched = request.subscription.take_unmatched();
+        unmatched.retain(|filter| filters.contains(filter));
+
+        // The request is closed first, because a probe may need its place.
+        let is_short = !is_exhaustive && !request.is_full();
+        let (count, events) = (filters.len(), request.events);
+        let (marker, has_marker_come) = (request.marker.take(), request.has_marker_come);
+        drop(request);
+
+        let has_marker = marker.is_some();
+        let verdict = match marker {
+            _ if !is_short => Ok(()),
+            Some(_) if has_marker_come => {
+                self.connection.relay().meter.lock().record_evidence();
+                Ok(())
+            }
+            Some(marker) => Box::pin(self.connection.record_missing_marker(marker)).await?,
+            None => self.require_evidence(filters, events).await?,
+        };
+
+        // A missing marker puts no other answer in doubt, so only this one is requested again, after the relay's pause.
+        let may_repeat = has_marker
+            && events < MIN_USEFUL_EVENTS
+            && self.restarts < MAX_RESTARTS
+            && self.batch().failure().is_none();
+        if verdict == Err(Cause::Cut) && may_repeat {
+            self.restarts += 1;
+        } else if let Err(cause) = verdict {
+            self.give_up(cause);
+        } else if self.connection.find_silent_limit(&unmatched, self.priority).await? {
+            self.fit_again();
+        } else {
+            self.connection.relay().save_limits().await;
+            self.is_exhaustive = is_exhaustive && self.answered_requests == 0;
+            self.answered_requests += 1;
+            self.advance(count);
+        }
+        Ok(())
+    }
+
+    async fn end_failed_request(&mut self, cause: Cause) -> Result<(), RelayClientError> {
+        let Some(request) = self.request.take() else { return Ok(()) };
+        self.mismatched += request.subscription.mismatched();
+
+        // The marker may be what the relay objects to.
+        if request.marker.is_some() && matches!(cause, Cause::Closed(_) | Cause::Notice(_)) {
+            self.may_use_markers = false;
+            return Ok(());
+        }
+
+        let mut refused = RefusedRequest::of(&request.subscription, cause);
+        refused.filters.truncate(request.filters().len());
+        refused.is_repeated = self.is_repeated;
+        drop(request);
+        self.handle_failure(refused).await
     }
 
     /// Reads all events, and passes each to `take`.
@@ -230,7 +277,7 @@ impl<'c> Fetch<'c> {
 
     /// Confirms the answers, unless the caller does. Returns false if the fetch begins again.
     async fn finish(&mut self) -> Result<bool, RelayClientError> {
-        let Evidence::Own { batch, filters, restarts } = &mut self.evidence else {
+        let Evidence::Own { batch, filters } = &self.evidence else {
             return Ok(true);
         };
         if let Err(cause) = batch.confirm().await?
@@ -240,10 +287,10 @@ impl<'c> Fetch<'c> {
         }
 
         // With events, the caller can ask for less.
-        if self.cause != Some(Cause::Cut) || self.has_events || *restarts == MAX_RESTARTS {
+        if self.cause != Some(Cause::Cut) || self.has_events || self.restarts == MAX_RESTARTS {
             return Ok(true);
         }
-        *restarts += 1;
+        self.restarts += 1;
         self.pending = filters.iter().flat_map(|filter| self.connection.fit(filter)).collect();
         self.cause = None;
         Ok(false)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nostr_gateway_protocol::{Event, Filter, kinds};
 use tokio::time::Instant;
 
-use super::filter_lists::List;
+use super::{filter_lists::List, markers::Markers};
 
 /// A shorter answer is not worth the memory of its filter.
 const MIN_LONG_BYTES: u64 = 8 * 1_024;
@@ -22,6 +22,13 @@ const GONE_AFTER: Duration = Duration::from_secs(120);
 pub(super) struct Matches {
     pub events: u64,
     pub bytes: u64,
+}
+
+/// What a relay has returned to one identity.
+#[derive(Default)]
+pub(super) struct KnownEvents {
+    pub latest: LatestEvent,
+    pub markers: Markers,
 }
 
 /// Shows whether the relay answers at all.
@@ -75,6 +82,11 @@ impl LongestAnswer {
         let (filter, known) = self.current()?;
         let events = (known.events * bytes).div_ceil(known.bytes).min(known.events);
         Some(Filter { limit: Some(events), ..filter.clone() })
+    }
+
+    /// The filter as it was sent, and how many events it has returned.
+    pub fn whole(&mut self) -> Option<(Filter, u64)> {
+        self.current().map(|(filter, known)| (filter.clone(), known.events))
     }
 
     fn current(&mut self) -> Option<(&Filter, Matches)> {

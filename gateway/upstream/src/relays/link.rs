@@ -52,9 +52,8 @@ pub(super) struct Usage {
     pub lost_request_bytes: Option<usize>,
     pub events_in_flight: usize,
     pub has_answered: bool,
-    /// The bytes of all stored events that were read, and how often the relay has cut an answer.
+    /// The bytes of all stored events that were read.
     pub stored_bytes: u64,
-    pub cuts: u64,
     /// The most events that the relay has returned for one page.
     pub longest_page: u64,
     /// A filter that the relay has answered on this link. It shows whether a refusal concerns all requests.
@@ -83,7 +82,6 @@ impl Link {
             events_in_flight: 0,
             has_answered: false,
             stored_bytes: 0,
-            cuts: 0,
             longest_page: 0,
             accepted_filter: None,
             gave_way_at_limit: None,
@@ -102,11 +100,6 @@ impl Link {
             sending: RwLock::default(),
             send_order: tokio::sync::Mutex::default(),
         }
-    }
-
-    pub fn stored_bytes_and_cuts(&self) -> (u64, u64) {
-        let usage = self.usage.lock();
-        (usage.stored_bytes, usage.cuts)
     }
 
     /// For how long no part has used it; `None` while one does.

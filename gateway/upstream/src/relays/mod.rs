@@ -28,6 +28,7 @@ mod known_events;
 mod limits;
 mod link;
 mod losses;
+mod markers;
 mod ok_message;
 mod pacing;
 mod read_budget;

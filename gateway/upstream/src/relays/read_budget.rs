@@ -45,6 +45,8 @@ pub(super) struct ReadMeter {
     /// however fast it was read.
     recent: f64,
     updated_at: Instant,
+    /// How often the relay has cut an answer, on any connection.
+    cuts: u64,
     cuts_in_row: u32,
     paused_until: Instant,
 }
@@ -57,6 +59,7 @@ impl ReadMeter {
             used: LeakyBucket::new(now),
             recent: 0.0,
             updated_at: now,
+            cuts: 0,
             cuts_in_row: 0,
             paused_until: now,
         }
@@ -67,6 +70,14 @@ impl ReadMeter {
         self.budget = budget.map(|bytes| bytes as f64);
     }
 
+    pub const fn has_budget(&self) -> bool {
+        self.budget.is_some()
+    }
+
+    pub const fn cuts(&self) -> u64 {
+        self.cuts
+    }
+
     pub fn record_bytes(&mut self, bytes: u64) {
         self.update();
         self.recent += bytes as f64;
@@ -75,7 +86,7 @@ impl ReadMeter {
         }
     }
 
-    /// Records that the relay has answered a probe.
+    /// Records that the relay has answered a probe, or sent a marker.
     pub const fn record_evidence(&mut self) {
         self.cuts_in_row = 0;
     }
@@ -88,6 +99,7 @@ impl ReadMeter {
         // Further cuts in a row say nothing, because little was read since the first.
         let is_lower = self.budget.is_none_or(|known| self.recent < LIVE_SHARE * known);
         let shows_budget = self.cuts_in_row == 0 && self.recent >= MIN_BUDGET && is_lower;
+        self.cuts += 1;
         self.cuts_in_row = self.cuts_in_row.saturating_add(1);
 
         let measured = shows_budget.then_some(self.recent as usize);

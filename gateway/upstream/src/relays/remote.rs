@@ -22,7 +22,7 @@ use super::{
     Access, Priority, Reached, Services,
     client::NoticeKind,
     connect::Connections,
-    known_events::LatestEvent,
+    known_events::KnownEvents,
     limits::{LIMIT_TTL, LearnedLimits, Limit},
     losses::LostEvents,
     pacing::{Lane, Pacing},
@@ -49,6 +49,8 @@ pub struct RemoteRelay {
     pub(super) connections: Connections,
     pub(super) pacing: Pacing,
     pub(super) meter: Mutex<ReadMeter>,
+    /// Held for a request while the relay has a read budget.
+    pub(super) reading: tokio::sync::Mutex<()>,
     pub(super) send_window: SendWindow,
     /// Its path is dialed with a slash at the end.
     pub(super) has_final_slash: AtomicBool,
@@ -72,7 +74,7 @@ pub(super) struct Treatment {
     pub limits: LearnedLimits,
     pub trusted_lengths: TrustedLengths,
     pub refused_sends: RefusedSends,
-    pub latest_event: Arc<Mutex<LatestEvent>>,
+    pub known_events: Arc<Mutex<KnownEvents>>,
     /// Bounds the requests that look for limits.
     pub probes: Pacer,
 }
@@ -85,6 +87,7 @@ impl RemoteRelay {
             connections: Connections::new(),
             pacing: Pacing::new(),
             meter: Mutex::new(ReadMeter::new()),
+            reading: tokio::sync::Mutex::default(),
             send_window: SendWindow::default(),
             has_final_slash: AtomicBool::new(false),
             demands_auth: AtomicBool::new(false),
@@ -161,7 +164,7 @@ impl RemoteRelay {
                 limits: LearnedLimits::new(),
                 trusted_lengths: TrustedLengths::default(),
                 refused_sends: RefusedSends::new(),
-                latest_event: Arc::default(),
+                known_events: Arc::default(),
                 probes: Pacer::new(per_second, burst, Instant::now()),
             }))
         };

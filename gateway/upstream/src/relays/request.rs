@@ -5,7 +5,10 @@ use std::time::Duration;
 use nostr_gateway_protocol::{Event, Filter};
 use tokio::{sync::MutexGuard, time::Instant};
 
-use super::{Cause, Connection, Priority, RelayClientError, Reply, Subscription, limits::Limit};
+use super::{
+    Cause, Connection, Priority, RelayClientError, Reply, Subscription, limits::Limit,
+    markers::Marker,
+};
 
 /// Total time that a relay may take for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -27,6 +30,11 @@ pub(super) struct StoredRequest<'c> {
     connection: &'c Connection,
     pub subscription: Subscription,
     _spare_subscription: Option<MutexGuard<'c, ()>>,
+    _budget: Option<MutexGuard<'c, ()>>,
+    /// Its filter is the last one of the subscription.
+    pub marker: Option<Marker>,
+    pub has_marker_come: bool,
+    /// Without the marker.
     pub events: u64,
     /// The limits of its filters together.
     limit: u64,
@@ -37,6 +45,31 @@ pub(super) struct StoredRequest<'c> {
     waited: Duration,
 }
 
+impl Connection {
+    /// Opens a subscription that replaces an open one, and returns it with its stored events. `None` if the relay does
+    /// not accept it. It takes the room of short requests, so close the other one at once.
+    ///
+    /// # Errors
+    /// When the connection has ended.
+    pub async fn subscribe_again(
+        &self,
+        filters: Vec<Filter>,
+    ) -> Result<Option<(Subscription, Vec<Event>)>, RelayClientError> {
+        let mut request = StoredRequest::send(self, filters, Priority::Live).await?;
+        // Only an EOSE shows that it stays open.
+        request.ids = None;
+
+        let mut events = Vec::new();
+        loop {
+            match request.next().await? {
+                Step::Event(event) => events.push(event),
+                Step::Whole { .. } => return Ok(Some((request.subscription, events))),
+                Step::Failed(_) => return Ok(None),
+            }
+        }
+    }
+}
+
 impl<'c> StoredRequest<'c> {
     /// Sends the request in its turn.
     pub async fn send(
@@ -44,18 +77,38 @@ impl<'c> StoredRequest<'c> {
         filters: Vec<Filter>,
         priority: Priority,
     ) -> Result<Self, RelayClientError> {
+        Self::send_with_marker(connection, filters, None, priority).await
+    }
+
+    pub async fn send_with_marker(
+        connection: &'c Connection,
+        mut filters: Vec<Filter>,
+        marker: Option<Marker>,
+        priority: Priority,
+    ) -> Result<Self, RelayClientError> {
         let limit: u64 = filters.iter().map(|filter| filter.limit.unwrap_or(DEFAULT_LIMIT)).sum();
         let ids = filters.iter().map(|filter| Some(filter.ids.as_ref()?.len() as u64)).sum();
+
+        let budget = tokio::select! {
+            biased;
+            why = connection.closed() => return Err(why),
+            budget = connection.wait_for_budget(priority) => budget,
+        };
         connection.wait_for_turn(connection.request_ticket(priority, filters.len())).await?;
         let is_limited = connection.treatment().lock().limits.get(Limit::Subscriptions).is_some();
         let mut spare_subscription = None;
         if is_limited {
             spare_subscription = Some(connection.link().spare_subscription.lock().await);
         }
+
+        filters.extend(marker.as_ref().map(|marker| marker.filter.clone()));
         Ok(Self {
             connection,
             subscription: connection.subscribe_now(filters).await?,
             _spare_subscription: spare_subscription,
+            _budget: budget,
+            marker,
+            has_marker_come: false,
             events: 0,
             limit,
             max_events: limit.saturating_mul(2).saturating_add(100),
@@ -64,8 +117,27 @@ impl<'c> StoredRequest<'c> {
         })
     }
 
-    /// The next event, or how the request has ended.
+    /// The filters without that of the marker.
+    pub fn filters(&self) -> &[Filter] {
+        let all = self.subscription.filters();
+        &all[..all.len() - usize::from(self.marker.is_some())]
+    }
+
+    /// The next event other than the marker, or how the request has ended.
     pub async fn next(&mut self) -> Result<Step, RelayClientError> {
+        let marker = self.marker.as_ref().map(|marker| marker.id);
+        loop {
+            match self.next_reply().await? {
+                Step::Event(event) if Some(event.id) == marker && !self.has_marker_come => {
+                    self.has_marker_come = true;
+                    self.events -= 1;
+                }
+                step => return Ok(step),
+            }
+        }
+    }
+
+    async fn next_reply(&mut self) -> Result<Step, RelayClientError> {
         if self.events > 0 && Some(self.events) == self.ids {
             return Ok(Step::Whole { is_exhaustive: false });
         }

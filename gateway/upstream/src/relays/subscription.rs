@@ -46,7 +46,7 @@ pub struct Subscription {
     filters: Vec<Filter>,
     /// For each filter, whether a stored event has matched it. Empty after the EOSE.
     is_matched: Vec<bool>,
-    /// For each filter, the stored events that no earlier one has matched. Empty after the EOSE.
+    /// For each filter, the stored events that no other one has matched. Empty after the EOSE.
     matches: Vec<Matches>,
     /// After the EOSE, the filters that no stored event has matched.
     unmatched: Vec<Filter>,
@@ -214,11 +214,20 @@ impl Subscription {
             return;
         };
         self.connection.link().usage.lock().stored_bytes += bytes;
-        if matches.events == 0 {
-            self.connection.latest_event().lock().record(filter, event);
+        let uses_markers = self.connection.uses_markers();
+        let mut known = self.connection.known_events().lock();
+        if matches.events == 0 && !known.markers.contains(filter) {
+            known.latest.record(filter, event);
         }
-        matches.events += 1;
-        matches.bytes += bytes;
+        if uses_markers {
+            known.markers.record(event);
+        }
+
+        // Otherwise another filter may have brought it, and this one alone would not.
+        if !of_filters.any(|(other, _)| other.matches(event)) {
+            matches.events += 1;
+            matches.bytes += bytes;
+        }
     }
 
     /// khatru reports a filter that it cannot serve by a NOTICE, and then ends the request like any other.

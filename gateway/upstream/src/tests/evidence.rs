@@ -14,7 +14,7 @@ use super::{
     Gateway, Relay,
     context::{answer, bridge},
     events, notes,
-    scripted::{Failure, Outage, Script},
+    scripted::{Document, Failure, Outage, Script},
     stream,
     sync::{down, sync_as},
 };
@@ -49,8 +49,9 @@ fn cutting_relays() -> Vec<(&'static str, Script)> {
 
 /// Relays at which another device has left the gateway only a part of the budget.
 pub fn shared_relays() -> impl Iterator<Item = (String, Script)> {
-    (30..300).step_by(22).map(|left_kb| {
+    (8..300).step_by(22).map(|left_kb| {
         let mut script = with_budget(true, Script::default());
+        script.document = Document::Json(json!({"software": "strfry"}));
         script.habits.read_by_others = BUDGET - left_kb * 1_000;
         (format!("{left_kb} kB left"), script)
     })
@@ -167,6 +168,32 @@ async fn a_sync_gets_all_when_another_device_has_used_the_budget() {
         let (result, counts) = sync_as(&gateway, down(&relay), None).await;
         assert!(result.is_ok() && counts["added"] == all.len(), "{name}: {result:?} {counts}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hidden_events_among_the_newest_do_not_fail_a_long_probe() {
+    let (gateway, author) = (Gateway::start().await, Keys::generate());
+    let notes = heavy_notes(&author);
+    let hidden = (0..20).map(|n| events::event(&author, 4, "", &[], events::now() - 60 - n));
+    let mut script = Script { max_limit: 100, ..Script::default() };
+    script.habits.hidden_kind = Some(4);
+    let relay = Relay::new(script, &Vec::from_iter(hidden.chain(notes.clone())));
+    gateway.apply(&[stream("s", &relay, json!({}))]).await;
+
+    let status = truly_complete(&gateway, &notes, "hidden").await;
+    assert_eq!(status["learned_limits"], json!({}));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_that_refuses_the_marker_is_read_without_it() {
+    let gateway = Gateway::start().await;
+    let all = mixed_notes(&Keys::generate());
+    let mut script = Script { max_limit: 50, ..Script::default() };
+    script.document = Document::Json(json!({"software": "strfry"}));
+    script.habits.max_filters = Some(1);
+    let relay = Relay::new(script, &all);
+    let (result, counts) = sync_as(&gateway, down(&relay), None).await;
+    assert!(result.is_ok() && counts["added"] == all.len(), "{result:?} {counts}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -51,13 +51,16 @@ async fn a_forgotten_subscription_is_repaired_and_its_events_are_fetched() {
 async fn late_events_of_a_forgotten_subscription_are_fetched() {
     const HOUR_S: u64 = 3_600;
     // The ages of the relay's newest event and of the late one, and the minutes until that one is here.
-    for (kind, newest_s, late_s, minutes) in
-        [(1, 3 * HOUR_S, HOUR_S, 6), (1_059, 45 * HOUR_S, 40 * HOUR_S, 6), (1_059, 0, 40 * HOUR_S, 1_440)]
-    {
+    for (kind, newest_s, late_s, minutes) in [
+        (1, 3 * HOUR_S, HOUR_S, 6),
+        (1_059, 45 * HOUR_S, 40 * HOUR_S, 6),
+        (1_059, 0, 40 * HOUR_S, 1_440),
+    ] {
         let (gateway, author) = (Gateway::start().await, Keys::generate());
         let mut all = vec![aged(&author, kind, &[], newest_s)];
         let relay = Relay::new(Script::default(), &all);
-        gateway.apply(&[stream("s", &relay, json!({"filter": {"kinds": [kind]}}))]).await;
+        let settings = json!({"filter": {"kinds": [kind]}, "topics": [], "local": true});
+        gateway.apply(&[stream("s", &relay, settings)]).await;
         sleep(60 * MINUTE).await;
 
         relay.forget_subscriptions();
@@ -69,8 +72,8 @@ async fn late_events_of_a_forgotten_subscription_are_fetched() {
         all.push(aged(&author, kind, &[], 99 * HOUR_S));
         relay.publish(all.last().unwrap());
         sleep((minutes - 5) * MINUTE).await;
-        let received = &gateway.status("s")["new"];
-        assert_eq!(*received, all.len(), "kind {kind}, {late_s} s late");
+        let status = gateway.status("s");
+        assert_eq!(status["new"], all.len(), "kind {kind}, {late_s} s late: {status}");
         gateway.apply(&[]).await;
     }
 }
@@ -85,8 +88,7 @@ async fn a_quiet_relay_is_no_problem_and_gets_few_requests() {
     let before = relay.counts().verb("REQ");
     sleep(60 * MINUTE).await;
     let requests = relay.counts().verb("REQ") - before;
-    // Every five minutes: the test, its evidence, and the new subscription.
-    assert!((12..=36).contains(&requests), "{requests}");
+    assert!((12..=24).contains(&requests), "{requests}");
     assert_eq!(gateway.status("s")["relays"][0]["state"], "live");
     assert_eq!(gateway.streams.problems().await.unwrap(), []);
 }

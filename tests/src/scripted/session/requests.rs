@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::{
-    super::{Failure, Habits, OnReq, Script, Stored},
+    super::{Failure, Habits, OnReq, Script, Stored, UNCLEAR_REFUSAL},
     Disconnected, Session,
 };
 use crate::events;
@@ -49,6 +49,9 @@ impl Session {
         };
         if let Some(reason) = filters.iter().find_map(|filter| script.habits.closes(filter)) {
             return self.disturb(&json!(["CLOSED", name, reason])).await;
+        }
+        if script.habits.max_filters.is_some_and(|max| filters.len() > max) {
+            return self.disturb(&json!(["CLOSED", name, UNCLEAR_REFUSAL])).await;
         }
         if !self.shared.usage().admit_filters(&script.habits, filters.len() as u64) {
             return self.disturb(&json!(["CLOSED", name, "rate-limited: too many requests"])).await;

@@ -13,7 +13,7 @@ use crate::{
     backfill::PUBLIC_KINDS,
     relay::{UpstreamRelay, backfill::has_sole_subscription},
     relay_query::is_broad,
-    relays::{Answer, Cause, Connection, Priority},
+    relays::{Answer, Cause, Connection, Fetch, Priority, Subscription},
 };
 
 /// The silence before the first test of a connection, which doubles up to that before each later one.
@@ -73,6 +73,8 @@ pub(super) struct Test {
     events: u64,
     started_at: u64,
     finding: Finding,
+    /// A new subscription with the same filters. The relay may have lost the old one while no event came.
+    replacement: Option<Subscription>,
 }
 
 enum Finding {
@@ -99,7 +101,7 @@ impl LiveSubscriptions<'_> {
     pub(super) fn start_due_test(&mut self, now: Instant) {
         let is_due = |open: &Open| self.test_time(open).is_some_and(|time| time <= now);
         let Some(at) = self.open.iter().position(is_due) else { return };
-        let Open { id, filters, signs, .. } = &self.open[at];
+        let Open { id, subscription, filters, signs, .. } = &self.open[at];
 
         // There is no room for a test. A backfill takes the place of the subscription, which is then opened again.
         if has_sole_subscription(self.client) {
@@ -112,12 +114,15 @@ impl LiveSubscriptions<'_> {
             relay: self.relay,
             client: self.client,
             filters: filters.iter().map(|(_, filter)| filter.clone()).collect(),
+            subscribed: subscription.filters().to_vec(),
+            newest: signs.newest,
         };
         let (subscription, events, is_served) = (*id, signs.events, signs.is_served);
         let quiet = Span { from: signs.works_until.max(signs.newest) + 1, until: unix_now() };
         self.test = Some(Box::pin(async move {
-            let finding = tester.run(quiet, is_served).await.unwrap_or_else(|finding| finding);
-            LiveEvent::Tested(Test { subscription, events, started_at: quiet.until, finding })
+            let (finding, replacement) = tester.run(quiet, is_served).await;
+            let started_at = quiet.until;
+            LiveEvent::Tested(Test { subscription, events, started_at, finding, replacement })
         }));
     }
 
@@ -127,8 +132,11 @@ impl LiveSubscriptions<'_> {
         let Some(at) = self.open.iter().position(|open| open.id == test.subscription) else {
             return;
         };
-        let signs = &mut self.open[at].signs;
+        let Open { subscription, signs, .. } = &mut self.open[at];
         signs.quiet_since = Instant::now();
+        if let Some(replacement) = test.replacement.filter(|_| signs.events == test.events) {
+            *subscription = replacement;
+        }
 
         let is_served = signs.is_served || matches!(test.finding, Finding::Served | Finding::Lost);
         match test.finding {
@@ -159,7 +167,7 @@ impl LiveSubscriptions<'_> {
         let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
         tracing::info!(stream, url, "a subscription has missed events; resubscribing");
         let open = self.open.swap_remove(at);
-        self.signals.missed(open.filters.iter().map(|(part, _)| *part));
+        self.signals.lost(open.filters.iter().map(|(part, _)| *part), open.signs.works_until);
         self.again.get_or_insert_with(Instant::now);
     }
 
@@ -180,12 +188,45 @@ struct Tester<'t> {
     relay: &'t UpstreamRelay,
     client: &'t Connection,
     filters: Vec<Filter>,
+    /// The same as the subscription has sent them, and the highest `created_at` that it has brought.
+    subscribed: Vec<Filter>,
+    newest: u64,
 }
 
 impl Tester<'_> {
-    /// An error is the finding after a request without an answer.
-    async fn run(&self, quiet: Span, is_served: bool) -> Result<Finding, Finding> {
-        if !self.fetch(self.within(quiet, 1)).await?.is_empty() {
+    /// Returns the finding, and a subscription that replaces the tested one.
+    async fn run(self, quiet: Span, is_served: bool) -> (Finding, Option<Subscription>) {
+        let finding = self.search(quiet, is_served).await.unwrap_or_else(|finding| finding);
+        if !matches!(finding, Finding::Quiet | Finding::Served) {
+            return (finding, None);
+        }
+
+        // Its stored events are the newest ones, also if they were created before the quiet time and came late.
+        let subscribed = self.client.subscribe_again(self.subscribed).await;
+        let (replacement, stored) = subscribed.ok().flatten().unzip();
+        let stored = stored.unwrap_or_default();
+
+        // An event that is dated far in the future would count as missed at each test.
+        let unseen = self.newest + 1..=quiet.until + MAX_CLOCK_ERROR_S;
+        if stored.iter().any(|event| unseen.contains(&event.created_at)) {
+            (Finding::Lost, None)
+        } else if stored.is_empty() && self.newest > 0 {
+            (Finding::Unknown, replacement)
+        } else {
+            (finding, replacement)
+        }
+    }
+
+    /// Looks for events of the quiet time. An error is the finding after a request without an answer.
+    async fn search(&self, quiet: Span, is_served: bool) -> Result<Finding, Finding> {
+        // If the subscription has had events, those of its replacement are the evidence for this answer.
+        let (filters, batch) = (self.within(quiet, 1), self.client.batch());
+        let fetch = if self.newest > 0 {
+            batch.fetch(&filters, Priority::Live, 0)
+        } else {
+            self.client.fetch(&filters, Priority::Live)
+        };
+        if !events_of(fetch).await?.is_empty() {
             return Ok(Finding::Lost);
         }
         if is_served || !self.filters.iter().any(is_broad) {
@@ -251,15 +292,18 @@ impl Tester<'_> {
     }
 
     async fn fetch(&self, filters: Vec<Filter>) -> Result<Vec<Event>, Finding> {
-        let mut events = Vec::new();
-        let fetch = self.client.fetch(&filters, Priority::Live);
-        match fetch.for_each(|event| events.push(event)).await {
-            Ok(Answer::Complete { .. }) => Ok(events),
-            Ok(Answer::Partial(_)) if !events.is_empty() => Ok(events),
-            Ok(Answer::Refused(Cause::Closed(_) | Cause::Notice(_) | Cause::Silent(_))) => {
-                Err(Finding::Lost)
-            }
-            Ok(Answer::Partial(_) | Answer::Refused(_)) | Err(_) => Err(Finding::Unknown),
+        events_of(self.client.fetch(&filters, Priority::Live)).await
+    }
+}
+
+async fn events_of(fetch: Fetch<'_>) -> Result<Vec<Event>, Finding> {
+    let mut events = Vec::new();
+    match fetch.for_each(|event| events.push(event)).await {
+        Ok(Answer::Complete { .. }) => Ok(events),
+        Ok(Answer::Partial(_)) if !events.is_empty() => Ok(events),
+        Ok(Answer::Refused(Cause::Closed(_) | Cause::Notice(_) | Cause::Silent(_))) => {
+            Err(Finding::Lost)
         }
+        Ok(Answer::Partial(_) | Answer::Refused(_)) | Err(_) => Err(Finding::Unknown),
     }
 }

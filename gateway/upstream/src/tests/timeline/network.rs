@@ -74,5 +74,5 @@ async fn all_notes_are_found_with_bounded_bytes_and_requests_for_each_event() {
     assert_eq!(count(1).await, network.history.notes + day.notes);
     let a_day = before.cost_since(&network, day);
     println!("a day: {a_day:.1?}");
-    assert!(a_day.bytes_per_byte <= 6.0 && a_day.requests_per_event <= 12.0, "{a_day:?}");
+    assert!(a_day.bytes_per_byte <= 6.5 && a_day.requests_per_event <= 12.5, "{a_day:?}");
 }

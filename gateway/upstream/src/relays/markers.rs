@@ -1,0 +1,102 @@
+//! Makes an answer show that it is whole: the last filter of the request selects a short event that the relay is known
+//! to have. That is a *marker*.
+//!
+//! A read budget ends an answer at the first event that does not fit, so the marker comes only after all others. A
+//! probe cannot show that, because the budget may still have room for its events.
+
+use std::time::Duration;
+
+use nostr_gateway_protocol::{Event, EventId, Filter, kinds};
+use tokio::time::Instant;
+
+use super::{
+    Cause, Connection, Priority, RelayClientError,
+    evidence::Verdict,
+    limits::Limit,
+    request::{Step, StoredRequest},
+};
+
+/// A marker comes with each answer, so it must cost little.
+const MAX_BYTES: usize = 1_024;
+const MAX_MARKERS: usize = 4;
+/// After this time, the event may well be deleted.
+const TTL: Duration = Duration::from_secs(900);
+
+/// The first short events that a relay has returned, each of another kind. Later pages are older, and so do not select
+/// them.
+#[derive(Default)]
+pub(super) struct Markers(Vec<(Event, Instant)>);
+
+pub(super) struct Marker {
+    pub id: EventId,
+    pub filter: Filter,
+}
+
+impl Markers {
+    pub fn record(&mut self, event: &Event) {
+        self.0.retain(|(_, recorded_at)| recorded_at.elapsed() < TTL);
+        let is_useful = event.json().len() <= MAX_BYTES
+            && event.class() != kinds::Class::Ephemeral
+            && self.0.iter().all(|(known, _)| known.kind != event.kind);
+        if is_useful && self.0.len() < MAX_MARKERS {
+            self.0.push((event.clone(), Instant::now()));
+        }
+    }
+
+    /// Whether this is the filter of a marker.
+    pub fn contains(&self, filter: &Filter) -> bool {
+        self.0.iter().any(|(event, _)| filter.ids.as_deref() == Some(&[event.id]))
+    }
+
+    /// One that none of these filters selects, because it would then come too early.
+    fn beside(&self, filters: &[Filter]) -> Option<Marker> {
+        let is_usable = |(event, recorded_at): &&(Event, Instant)| {
+            recorded_at.elapsed() < TTL && !filters.iter().any(|filter| filter.matches(event))
+        };
+        let (event, _) = self.0.iter().find(is_usable)?;
+
+        // Some relays demand authors or kinds in each filter.
+        let filter = Filter {
+            ids: Some(vec![event.id]),
+            authors: Some(vec![event.pubkey]),
+            kinds: Some(vec![event.kind]),
+            limit: Some(1),
+            ..Filter::default()
+        };
+        Some(Marker { id: event.id, filter })
+    }
+}
+
+impl Connection {
+    /// Read budgets are known of strfry, which answers filters in their order. Other programs count each filter.
+    pub(super) fn uses_markers(&self) -> bool {
+        let software = self.announced().software.as_deref().unwrap_or_default();
+        software.contains("strfry") || self.relay().meter.lock().has_budget()
+    }
+
+    /// The marker for a request, if it has room for one.
+    pub(super) fn marker_for(&self, filters: &[Filter]) -> Option<Marker> {
+        let marker = self.known_events().lock().markers.beside(filters)?;
+
+        let mut limits = self.limits();
+        let learned = self.treatment().lock().limits.get(Limit::Filters);
+        if learned.or(self.announced().max_filters).is_none() {
+            limits.filters += 1;
+        }
+        let all = Vec::from_iter(filters.iter().chain([&marker.filter]));
+        (limits.group(all, |filter| filter).len() == 1).then_some(marker)
+    }
+
+    /// Records that an answer has ended without its marker. That may be deleted, and must then not fail later answers.
+    pub(super) async fn record_missing_marker(
+        &self,
+        marker: Marker,
+    ) -> Result<Verdict, RelayClientError> {
+        let mut request = StoredRequest::send(self, vec![marker.filter], Priority::Probe).await?;
+        if let Step::Whole { .. } = request.next().await? {
+            self.known_events().lock().markers.0.retain(|(event, _)| event.id != marker.id);
+        }
+        self.record_cut(None);
+        Ok(Err(Cause::Cut))
+    }
+}

@@ -35,6 +35,11 @@ impl EventStore {
         Some(stored)
     }
 
+    pub fn remove(&mut self, event: &Event) {
+        self.ids.remove(&event.id);
+        self.order.remove(&(Reverse(event.created_at.as_secs()), event.id));
+    }
+
     /// The events that match one filter, at most `limit`.
     pub fn matching(&self, filter: &Filter, limit: usize, habits: &Habits) -> Vec<Arc<Stored>> {
         let limit = filter.limit.unwrap_or(usize::MAX).min(limit);

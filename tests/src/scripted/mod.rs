@@ -125,6 +125,10 @@ impl ScriptedRelay {
         self.shared.publish(event);
     }
 
+    pub fn delete(&self, event: &Event) {
+        self.shared.store.lock().unwrap().remove(event);
+    }
+
     /// The ids of all stored events, in hexadecimal, sorted.
     pub fn ids(&self) -> Vec<String> {
         self.shared.store.lock().unwrap().ids()

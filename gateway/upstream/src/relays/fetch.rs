@@ -184,11 +184,14 @@ impl<'c> Fetch<'c> {
                 self.connection.relay().meter.lock().record_evidence();
                 Ok(())
             }
-            Some(marker) => Box::pin(self.connection.record_missing_marker(marker)).await?,
+            Some(marker) => {
+                Box::pin(self.connection.explain_missing(marker)).await?;
+                Err(Cause::Cut)
+            }
             None => self.require_evidence(filters, events).await?,
         };
 
-        // A missing marker puts no other answer in doubt, so only this one is requested again, after the relay's pause.
+        // If the batch has no other answer in doubt, only this one is requested again, after the relay's pause.
         let may_repeat = has_marker
             && events < MIN_USEFUL_EVENTS
             && self.restarts < MAX_RESTARTS

@@ -7,11 +7,10 @@
 use std::time::Duration;
 
 use nostr_gateway_protocol::{Event, EventId, Filter, kinds};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{
-    Cause, Connection, Priority, RelayClientError,
-    evidence::Verdict,
+    Connection, Priority, RelayClientError,
     limits::Limit,
     request::{Step, StoredRequest},
 };
@@ -21,6 +20,8 @@ const MAX_BYTES: usize = 1_024;
 const MAX_MARKERS: usize = 4;
 /// After this time, the event may well be deleted.
 const TTL: Duration = Duration::from_secs(900);
+/// After this time, even a budget that was used up has room for a marker.
+const REFILL_DELAY: Duration = Duration::from_secs(1);
 
 /// The first short events that a relay has returned, each of another kind. Later pages are older, and so do not select
 /// them.
@@ -35,8 +36,10 @@ pub(super) struct Marker {
 impl Markers {
     pub fn record(&mut self, event: &Event) {
         self.0.retain(|(_, recorded_at)| recorded_at.elapsed() < TTL);
+
+        // Addressable events, like the slots of a mailbox, are replaced often.
         let is_useful = event.json().len() <= MAX_BYTES
-            && event.class() != kinds::Class::Ephemeral
+            && matches!(event.class(), kinds::Class::Regular | kinds::Class::Replaceable)
             && self.0.iter().all(|(known, _)| known.kind != event.kind);
         if is_useful && self.0.len() < MAX_MARKERS {
             self.0.push((event.clone(), Instant::now()));
@@ -87,16 +90,19 @@ impl Connection {
         (limits.group(all, |filter| filter).len() == 1).then_some(marker)
     }
 
-    /// Records that an answer has ended without its marker. That may be deleted, and must then not fail later answers.
-    pub(super) async fn record_missing_marker(
-        &self,
-        marker: Marker,
-    ) -> Result<Verdict, RelayClientError> {
-        let mut request = StoredRequest::send(self, vec![marker.filter], Priority::Probe).await?;
-        if let Step::Whole { .. } = request.next().await? {
-            self.known_events().lock().markers.0.retain(|(event, _)| event.id != marker.id);
+    /// Finds out why an answer has ended without its marker: the relay has cut it, or the event is gone.
+    pub(super) async fn explain_missing(&self, marker: Marker) -> Result<(), RelayClientError> {
+        for delay in [Duration::ZERO, REFILL_DELAY] {
+            sleep(delay).await;
+            let filters = vec![marker.filter.clone()];
+            let mut request = StoredRequest::send(self, filters, Priority::Probe).await?;
+            if !matches!(request.next().await?, Step::Whole { .. }) {
+                self.record_cut(None);
+                return Ok(());
+            }
         }
-        self.record_cut(None);
-        Ok(Err(Cause::Cut))
+
+        self.known_events().lock().markers.0.retain(|(event, _)| event.id != marker.id);
+        Ok(())
     }
 }

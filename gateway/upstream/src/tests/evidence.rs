@@ -197,6 +197,22 @@ async fn a_relay_that_refuses_the_marker_is_read_without_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_marker_that_is_deleted_shows_no_budget() {
+    let (gateway, author) = (Gateway::start().await, Keys::generate());
+    let short = events::event(&author, 1, "", &[], events::now() - 600);
+    let mut script = Script { max_limit: 30, delay: Duration::from_secs(1), ..Script::default() };
+    script.document = Document::Json(json!({"software": "strfry"}));
+    let notes = heavy_notes(&author);
+    let relay = Relay::new(script, &[&notes[..], std::slice::from_ref(&short)].concat());
+    gateway.apply(&[stream("s", &relay, json!({}))]).await;
+
+    gateway.wait_for("s", |status| status["new"].as_u64() > Some(100)).await;
+    relay.delete(&short);
+    let status = truly_complete(&gateway, &notes, "deleted").await;
+    assert_eq!(status["learned_limits"], json!({}));
+}
+
+#[tokio::test(start_paused = true)]
 async fn mail_gets_all_slots_of_a_letter_that_exceeds_the_budget() {
     let (gateway, writer, tasks) = (Gateway::start().await, Keys::generate(), Tasks::new());
     let slots = Vec::from_iter((0..40).map(|n| format!("{n:02}")));

@@ -1,6 +1,9 @@
 //! Saved state of streams from and to other relays.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{Event, EventId, PublicKey};
@@ -65,6 +68,9 @@ pub struct EarlierReading {
     pub read_at: Option<u64>,
 }
 
+/// By the URL of the relay.
+pub type AuthorsByRelay = HashMap<String, BTreeSet<PublicKey>>;
+
 /// Persists the state of streams. Every change is a separate commit, so do not call it for each event.
 pub trait UpstreamStore: Send + Sync + 'static {
     /// Loads the spans of `created_at` for which all matching events of the relay are stored, oldest first. A
@@ -120,6 +126,13 @@ pub trait UpstreamStore: Send + Sync + 'static {
         source: Source,
         after: u64,
     ) -> BoxFuture<'_, Result<Vec<Entry>, StoreError>>;
+
+    /// Loads for each relay of a stream the authors of the stored events that it was the first to deliver, other than
+    /// profiles and requests. It reads all events.
+    fn authors_by_relay(
+        &self,
+        stream: Arc<str>,
+    ) -> BoxFuture<'_, Result<AuthorsByRelay, StoreError>>;
 
     /// Loads the events of a relay that wait for jobs.
     fn waiting_events(&self, of: StreamRelay) -> BoxFuture<'_, Result<Vec<Event>, StoreError>>;

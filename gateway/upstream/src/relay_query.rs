@@ -127,18 +127,22 @@ impl QueryPart {
             .is_none_or(|kinds| kinds.iter().any(|kind| context::has_context(*kind)))
     }
 
-    pub fn names_gift_wraps(&self) -> bool {
-        self.filter.kinds.as_ref().is_some_and(|selected| selected.contains(&kinds::GIFT_WRAP))
-    }
-
     /// How long before its arrival at the relay one of its events may be dated, and still be looked for.
     pub fn look_back_s(&self) -> u64 {
-        if self.names_gift_wraps() { LOOK_BACK_S + GIFT_WRAP_BACKDATING_S } else { LOOK_BACK_S }
+        let names_gift_wraps =
+            self.filter.kinds.iter().flatten().any(|kind| *kind == kinds::GIFT_WRAP);
+        if names_gift_wraps { LOOK_BACK_S + GIFT_WRAP_BACKDATING_S } else { LOOK_BACK_S }
     }
 
     /// Whether it is one of the queries among which many followed authors are divided.
     pub fn has_posts_of_group(&self) -> bool {
         self.has_posts() && self.filter.authors.as_ref().is_some_and(|authors| authors.len() > 1)
+    }
+
+    pub fn selects_all_deletions(&self) -> bool {
+        let Filter { ids, authors, kinds: selected, tags, search, .. } = &self.filter;
+        let is_narrow = ids.is_some() || authors.is_some() || !tags.is_empty() || search.is_some();
+        !is_narrow && selected.as_ref().is_none_or(|selected| selected.contains(&kinds::DELETION))
     }
 
     /// Whether it selects the reports or mute lists of certain authors. Retention spares those of moderators.

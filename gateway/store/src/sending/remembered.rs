@@ -12,11 +12,16 @@ use nostr_gateway_pipeline::{
     refetch::Rule,
     sending::{PluginScopes, Rejected},
 };
-use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
+use nostr_gateway_protocol::{
+    Event, EventId, PublicKey, TopicName, context, kinds, references::Reference,
+};
 use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
-use super::{kept_back::LEFT_OUT, streams};
+use super::{
+    kept_back::{self, LEFT_OUT},
+    streams,
+};
 use crate::{discarded, event_rows, memory::topic_versions::ChangeTracker, refetch};
 
 /// Limit on the rows of events that are not stored. Anyone can cause them.
@@ -113,7 +118,7 @@ pub(crate) fn add_left_out(
 /// Settles the earlier rejections of an event that arrives again. They end if the plugin lets it pass, the operator
 /// approves it, or a client publishes it. Otherwise the plugin was not asked, and the event is kept back.
 pub(crate) fn before_write(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
-    keep_back_forgotten(connection, write)?;
+    keep_back_unchecked(connection, write)?;
     if !streams::any(connection)? {
         return Ok(());
     }
@@ -145,8 +150,9 @@ pub(crate) fn before_write(connection: &Connection, write: &Write) -> rusqlite::
     Ok(())
 }
 
-/// Keeps a new event back if a stream fetches it again, and a plugin that is no longer asked may have rejected it.
-fn keep_back_forgotten(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
+/// Keeps a new event of a stream back if it comes only because a plugin is no longer asked: that may have rejected the
+/// event, or has rejected what it answers.
+fn keep_back_unchecked(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
     let Write { event, origin, passed, .. } = write;
     if write.is_approved
         || kinds::is_request(event.kind)
@@ -155,7 +161,9 @@ fn keep_back_forgotten(connection: &Connection, write: &Write) -> rusqlite::Resu
         return Ok(());
     }
 
-    for plugin in refetch::silenced_plugins(connection, &origin.log_name(), event.created_at)? {
+    let mut plugins = refetch::silenced_plugins(connection, &origin.log_name(), event.created_at)?;
+    plugins.extend(plugins_of_answered(connection, event)?);
+    for plugin in plugins {
         if !passed.contains(&plugin) && event_rows::row_of(connection, &event.id)?.is_none() {
             let sql =
                 "REPLACE INTO kept_back (item, place, plugin, cause) VALUES (?1, '', ?2, 'plugin')";
@@ -163,6 +171,25 @@ fn keep_back_forgotten(connection: &Connection, write: &Write) -> rusqlite::Resu
         }
     }
     Ok(())
+}
+
+/// The plugins past which the events that this one answers have returned.
+fn plugins_of_answered(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<String>> {
+    let mut plugins = Vec::new();
+    if !kept_back::may_be_any(connection)? {
+        return Ok(plugins);
+    }
+
+    let mut select = connection.prepare_cached(
+        "SELECT plugin FROM kept_back WHERE item = ?1 AND place = '' AND cause = 'plugin'",
+    )?;
+    for target in context::answered(event) {
+        let Reference::Id(id) = target else { continue };
+        for plugin in select.query_map([id.0], |row| row.get(0))? {
+            plugins.push(plugin?);
+        }
+    }
+    Ok(plugins)
 }
 
 fn reasons_of_plugins() -> [i64; 2] {

@@ -8,20 +8,49 @@ use nostr_gateway_pipeline::{
     origin::relay_name,
     refetch::{Entry, Source},
     upstream_store::{
-        EarlierReading, MAX_CURSORS, MAX_SPANS, QueryPartId, Reading, Receipt, SavedLimit,
-        StreamRelay, UpstreamStore,
+        AuthorsByRelay, EarlierReading, MAX_CURSORS, MAX_SPANS, QueryPartId, Reading, Receipt,
+        SavedLimit, StreamRelay, UpstreamStore,
     },
 };
-use nostr_gateway_protocol::{Event, EventId};
+use nostr_gateway_protocol::{Event, EventId, PublicKey};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{SmallTables, number, read_failed, upstream_settings};
 use crate::{refetch, stream_retries};
 
+/// A scan of all events reads so many rows in one transaction, so that checkpoints can go on.
+const SCAN_ROWS: i64 = 20_000;
+
 /// The tables `upstream_*` of `gateway.db`.
 pub struct UpstreamTables(pub(super) SmallTables);
 
 impl UpstreamTables {
+    async fn read_authors(&self, stream: Arc<str>) -> Result<AuthorsByRelay, StoreError> {
+        let prefix = relay_name(&stream, "");
+        let mut by_relay = AuthorsByRelay::new();
+        let mut end = 0;
+        loop {
+            let next = sqlx::query_scalar("SELECT min(row) FROM events WHERE row >= ?1").bind(end);
+            let next: Option<i64> = next.fetch_one(&self.0.readers).await.map_err(read_failed)?;
+            let Some(start) = next else { return Ok(by_relay) };
+            end = start + SCAN_ROWS;
+
+            // The kinds are those of profiles, relay lists, and requests to delete or to vanish.
+            let query = sqlx::query_as(
+                "SELECT substr(name, length(?1) + 1), pubkey FROM ( \
+                     SELECT DISTINCT origin, author FROM events NOT INDEXED \
+                     WHERE row >= ?2 AND row < ?3 AND kind NOT IN (0, 10002, 5, 62) \
+                 ) JOIN origins USING (origin) JOIN authors USING (author) WHERE substr(name, 1, length(?1)) = ?1",
+            );
+            let query = query.bind(&prefix).bind(start).bind(end);
+            let rows: Vec<(String, Vec<u8>)> =
+                query.fetch_all(&self.0.readers).await.map_err(read_failed)?;
+            for (url, key) in rows {
+                by_relay.entry(url).or_default().extend(key.try_into().ok().map(PublicKey));
+            }
+        }
+    }
+
     async fn read_down(&self, of: StreamRelay, part: QueryPartId) -> Result<Vec<Span>, StoreError> {
         let query = sqlx::query_scalar(
             "SELECT complete FROM upstream_down WHERE stream = ?1 AND url = ?2 AND part = ?3",
@@ -276,6 +305,13 @@ impl UpstreamStore for UpstreamTables {
         after: u64,
     ) -> BoxFuture<'_, Result<Vec<Entry>, StoreError>> {
         Box::pin(refetch::entries(&self.0, source, after))
+    }
+
+    fn authors_by_relay(
+        &self,
+        stream: Arc<str>,
+    ) -> BoxFuture<'_, Result<AuthorsByRelay, StoreError>> {
+        Box::pin(self.read_authors(stream))
     }
 
     fn paused(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {

@@ -163,6 +163,11 @@ impl BackfillState {
         })
     }
 
+    /// Whether a query's look-back waits for the quota of another day.
+    pub fn is_look_back_postponed(&self, part: QueryPartId) -> bool {
+        self.look_backs.lock().get(&part).is_some_and(|look_back| look_back.is_postponed)
+    }
+
     /// Records that a reconciliation has made it needless.
     pub(super) async fn cancel_look_back(&self, part: QueryPartId) -> Result<(), StoreError> {
         let spans = self.change_look_back(part, |look_back| std::mem::take(&mut look_back.spans));

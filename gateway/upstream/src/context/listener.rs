@@ -20,12 +20,21 @@ const MAX_BACKOFF: Duration = Duration::from_secs(900);
 const POLL_AFTER: u32 = 3;
 /// The subscriptions that a relay is assumed to allow, until it shows a limit.
 const USUAL_SUBSCRIPTIONS: usize = 8;
+/// A subscription without events for this long is replaced, because the relay may have lost it. A guest has too many
+/// relays for that, and waits for its next session.
+const MAX_SILENCE: Duration = Duration::from_secs(300);
 
 struct Open {
     filters: Vec<Filter>,
     subscription: Subscription,
     is_live: bool,
     has_events: bool,
+    /// The highest `created_at` among them.
+    newest: u64,
+    /// The same for the quiet subscription that it replaces.
+    newest_before: Option<u64>,
+    /// When it is replaced, unless an event comes first. `None` for a guest.
+    renew_at: Option<Instant>,
     /// It stays open only until its successors are live.
     is_replaced: bool,
     /// Why it has ended.
@@ -36,6 +45,10 @@ impl Open {
     /// Whether it asks for whole kinds, and has got not even one stored event.
     fn seems_ignored(&self) -> bool {
         self.is_live && !self.has_events && self.filters.iter().any(is_broad)
+    }
+
+    fn is_due_for_renewal(&self, now: Instant) -> bool {
+        self.is_live && self.renew_at.is_some_and(|at| at <= now)
     }
 
     /// When it is replaced, unless the relay begins or goes on with the stored events.
@@ -80,7 +93,9 @@ impl Listener<'_, '_> {
     async fn step(&mut self) -> Result<(), BackfillError> {
         let Session { client, watched_changed, .. } = self.session;
         let answers = self.open.iter().filter_map(|open| open.deadline(client.answer_timeout()));
-        let deadline = answers.chain(self.update_at).min();
+        let live = self.open.iter().filter(|open| open.is_live && !open.is_replaced);
+        let renewal = live.filter_map(|open| open.renew_at).min();
+        let deadline = answers.chain(self.update_at.or(renewal)).min();
         tokio::select! {
             // Received events first, because those of a replaced subscription would be lost.
             biased;
@@ -93,6 +108,7 @@ impl Listener<'_, '_> {
                 self.handle_deadlines().await?;
             }
         }
+        self.check_renewed();
         if self.open.iter().any(Open::seems_ignored) {
             self.give_up_broad_filters();
         }
@@ -110,6 +126,15 @@ impl Listener<'_, '_> {
             self.session.context.add(|pending| pending.has_gap = true);
         }
         Ok(())
+    }
+
+    /// Has a pass fill the gap, if a new subscription has a stored event that the quiet one has missed.
+    fn check_renewed(&mut self) {
+        for open in self.open.iter_mut().filter(|open| open.is_live) {
+            if open.newest_before.take().is_some_and(|before| open.newest > before) {
+                self.session.context.add(|pending| pending.has_gap = true);
+            }
+        }
     }
 
     fn give_up_broad_filters(&mut self) {
@@ -140,6 +165,9 @@ impl Listener<'_, '_> {
                 return Ok(());
             }
         }
+        if self.open.iter().any(|open| open.is_due_for_renewal(now) && !open.is_replaced) {
+            self.update_at.get_or_insert(now);
+        }
         if self.update_at.take_if(|at| *at <= now).is_none() {
             return Ok(());
         }
@@ -156,10 +184,17 @@ impl Listener<'_, '_> {
     /// Opens the missing subscriptions, and ends the others: afterwards, if the relay has room for both.
     async fn subscribe(&mut self, mut wanted: Vec<Vec<Filter>>) -> Result<(), BackfillError> {
         let client = self.session.client;
+        let now = Instant::now();
+        let mut quiet = Vec::new();
         for open in &mut self.open {
-            open.is_replaced = !wanted.contains(&open.filters);
+            open.is_replaced = !wanted.contains(&open.filters) || open.is_due_for_renewal(now);
+            if open.is_due_for_renewal(now) {
+                quiet.push((open.filters.clone(), open.newest));
+            }
         }
-        wanted.retain(|filters| self.open.iter().all(|open| open.filters != *filters));
+        wanted.retain(|filters| {
+            self.open.iter().all(|open| open.filters != *filters || open.is_replaced)
+        });
         let max = client.limits().subscriptions.unwrap_or(USUAL_SUBSCRIPTIONS);
         // One stays free for short requests.
         let has_room = self.open.len() + wanted.len() < max && self.refusals == 0;
@@ -171,11 +206,16 @@ impl Listener<'_, '_> {
         for filters in wanted {
             let limited = filters.iter().map(|filter| Filter { limit, ..filter.clone() });
             let subscription = client.subscribe(limited.collect()).await?;
+            let newest_before =
+                quiet.iter().find(|(of, _)| *of == filters).map(|(_, newest)| *newest);
             self.open.push(Open {
                 filters,
                 subscription,
                 is_live: false,
                 has_events: false,
+                newest: 0,
+                newest_before,
+                renew_at: (!client.is_guest()).then(|| Instant::now() + MAX_SILENCE),
                 is_replaced: false,
                 refusal: None,
             });
@@ -230,6 +270,10 @@ async fn receive(open: &mut [Open]) -> Vec<Event> {
                 match reply {
                     Reply::Event(event) => {
                         open.has_events = true;
+                        open.newest = open.newest.max(event.created_at);
+                        if let Some(renew_at) = &mut open.renew_at {
+                            *renew_at = Instant::now() + MAX_SILENCE;
+                        }
                         events.push(event);
                     }
                     Reply::Eose { .. } => open.is_live = true,

@@ -9,6 +9,7 @@
 
 mod admission;
 mod checkpoint;
+mod deletions;
 mod fetch;
 mod late_notes;
 mod listener;
@@ -87,6 +88,8 @@ pub struct RelayContext {
     has_refused_values: AtomicBool,
     /// The last entry of the journal for which the passes were repeated.
     last_entry: AtomicU64,
+    /// When the relay was last asked for the deletions of all its authors, in Unix seconds; 0 until that is loaded.
+    deletions_at: AtomicU64,
     wake: Notify,
 }
 
@@ -153,6 +156,7 @@ impl RelayContext {
             status: Mutex::default(),
             has_refused_values: AtomicBool::new(false),
             last_entry: AtomicU64::new(0),
+            deletions_at: AtomicU64::new(0),
             wake: Notify::new(),
         }
     }

@@ -37,6 +37,10 @@ impl Passed {
         self.looked_back.clear();
     }
 
+    pub fn ask_for_old_notes(&mut self) {
+        self.old_notes_at.clear();
+    }
+
     fn depth(&self, part: QueryPartId) -> Depth {
         let is_recent = |at: &u64| unix_now().abs_diff(*at) < OLD_NOTES_INTERVAL_S;
         let asks_for_old_notes = !self.old_notes_at.get(&part).is_some_and(is_recent);

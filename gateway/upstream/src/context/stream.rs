@@ -17,7 +17,7 @@ use nostr_gateway_sys::recent_set::RecentSet;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Lead, Note, RelayContext};
+use super::{Lead, Note, RelayContext, deletions::DeliveredAuthors};
 use crate::{StreamSetup, UpstreamConfig, quota::DailyQuota, relay_query::RelayQuery};
 
 /// Wants that are not passed on again, and for how long.
@@ -32,6 +32,7 @@ pub struct StreamContext {
     pub(super) quota: DailyQuota,
     /// Held from the check of the limits to the commit, so that relays cannot exceed them together.
     pub(super) admitting: tokio::sync::Mutex<()>,
+    pub(super) delivered_authors: DeliveredAuthors,
     relays: Mutex<Vec<Weak<RelayContext>>>,
     forwarded: Mutex<RecentSet<u64>>,
     leads: Mutex<Vec<Lead>>,
@@ -46,6 +47,7 @@ impl StreamContext {
             reader: setup.reader.clone(),
             quota: DailyQuota::of_context(config, "", setup.store.clone()),
             admitting: tokio::sync::Mutex::default(),
+            delivered_authors: DeliveredAuthors::default(),
             relays: Mutex::default(),
             forwarded: Mutex::new(RecentSet::with_ttl(MAX_FORWARDED, FORWARDED_TTL)),
             leads: Mutex::default(),
@@ -162,6 +164,11 @@ impl StreamContext {
         let count = max.min(pending.len());
         let rest = pending.split_off(count);
         mem::replace(&mut *pending, rest)
+    }
+
+    /// Lets the same wants be passed on again.
+    pub(super) fn forget_searches(&self) {
+        self.forwarded.lock().clear();
     }
 
     fn is_first(&self, key: u64) -> bool {

@@ -69,6 +69,13 @@ impl RelayContext {
 
     /// Repeats the passes if the journal has new entries for this context. They read these themselves.
     pub(crate) async fn read_journal(&self, relay: &UpstreamRelay) {
+        // The rule may have refused what a search has found at another relay. A pass over all notes starts those again.
+        if self.stream.is_following() {
+            self.stream.forget_searches();
+            self.passed.lock().ask_for_old_notes();
+            self.add(|pending| pending.has_gap = true);
+        }
+
         let source = Source::Context(relay.backfill.key.clone());
         let entries =
             relay.backfill.store.refetch_entries(source, self.last_entry.load(Ordering::Relaxed));

@@ -109,6 +109,7 @@ impl Session<'_> {
             };
             let Some(pass) = passes.next(oldest) else {
                 self.save_progress(passes).await?;
+                self.fetch_deletions().await?;
                 return Ok(backfilled);
             };
             for batch in pass.read().await? {
@@ -268,7 +269,7 @@ impl Session<'_> {
     }
 
     /// Whether the stream's own queries cover this person's profile, and their requests to delete or to vanish.
-    fn is_followed_here(&self, person: &PublicKey) -> bool {
+    pub fn is_followed_here(&self, person: &PublicKey) -> bool {
         let config = &self.context.stream.config;
         // Only a timeline reads the profiles of the keys in `follow`.
         self.context.stream.is_following()

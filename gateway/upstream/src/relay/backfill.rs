@@ -182,7 +182,7 @@ impl BackfillRun<'_> {
             let mut unwatched = self.signals.take_lost();
             let is_daily = unix_now().abs_diff(self.looked_back_at) >= LOOK_BACK_INTERVAL_S;
             if is_daily {
-                unwatched.extend(self.daily_look_backs(wanted));
+                unwatched.extend(self.daily_look_backs());
             }
 
             let has_lifted = self.lifted.has_changed().unwrap_or(false);
@@ -229,13 +229,18 @@ impl BackfillRun<'_> {
     }
 
     /// The queries that may have missed late events unnoticed, each with the time of the last daily look-back.
-    fn daily_look_backs(&mut self, wanted: &[QueryPart]) -> Vec<(QueryPartId, u64)> {
+    fn daily_look_backs(&mut self) -> Vec<(QueryPartId, u64)> {
         let since = mem::replace(&mut self.looked_back_at, unix_now());
-        let polled = self.relay.polled();
+        let mut parts = self.relay.polled();
 
-        // No test of a subscription finds a missed gift wrap that is dated before the others.
-        let is_due = |query: &&QueryPart| polled.contains(&query.part) || query.names_gift_wraps();
-        wanted.iter().filter(is_due).map(|query| (query.part, since)).collect()
+        // No test of a subscription finds a missed event that is dated before the others. A guest has another relay
+        // for most authors, and a look-back that is behind needs the quota.
+        let mut renewed = self.signals.take_renewed();
+        renewed.retain(|part| !self.relay.backfill.is_look_back_postponed(*part));
+        if !self.backfill.client.is_guest() {
+            parts.extend(renewed);
+        }
+        parts.into_iter().map(|part| (part, since)).collect()
     }
 
     /// Returns the queries that must look back. They are backfilled first, because NIP-77 may make it needless.

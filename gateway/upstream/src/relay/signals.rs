@@ -22,6 +22,8 @@ pub(super) struct Signals {
     gap: Notify,
     /// Queries whose subscription the relay has lost, each with a time before that, in Unix seconds.
     lost: Mutex<HashMap<QueryPartId, u64>>,
+    /// Queries whose subscription was quiet, and was replaced.
+    renewed: Mutex<HashSet<QueryPartId>>,
 }
 
 impl Signals {
@@ -79,6 +81,15 @@ impl Signals {
 
     pub fn take_lost(&self) -> HashMap<QueryPartId, u64> {
         std::mem::take(&mut *self.lost.lock())
+    }
+
+    /// Reports that the subscription of these queries may have been lost, although no test has found that.
+    pub fn renewed(&self, parts: impl Iterator<Item = QueryPartId>) {
+        self.renewed.lock().extend(parts);
+    }
+
+    pub fn take_renewed(&self) -> HashSet<QueryPartId> {
+        std::mem::take(&mut *self.renewed.lock())
     }
 
     pub fn take_gaps(&self) -> HashSet<QueryPartId> {

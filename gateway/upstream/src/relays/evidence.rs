@@ -25,6 +25,8 @@ use super::{
 
 /// Before a request is repeated at a relay that has no known event.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
+/// The same where a read budget is likely, so that it has room for a long event again.
+const REPEAT_DELAY_AT_BUDGET: Duration = Duration::from_secs(5);
 /// That request has the first filter of so many requests.
 const MAX_REPEATED: usize = 4;
 /// An event that was created this shortly before an answer may have reached the relay after it, in seconds.
@@ -247,7 +249,8 @@ impl Shared {
             return Ok(Ok(()));
         };
 
-        sleep(REPEAT_DELAY).await;
+        sleep(if self.connection.uses_markers() { REPEAT_DELAY_AT_BUDGET } else { REPEAT_DELAY })
+            .await;
         let is_old = |at: &u64| at.saturating_add(MAX_ARRIVAL_DELAY_S) < doubt.ended_at;
         let times = self.ask(filters, doubt).await?;
         Ok(times.and_then(|times| if times.iter().any(is_old) { Err(self.cut()) } else { Ok(()) }))

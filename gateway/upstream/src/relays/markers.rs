@@ -1,4 +1,4 @@
-//! Makes an answer show that it is whole: the last filter of the request selects a short event that the relay is known
+//! Makes an answer show that it is whole: the last filter of the request selects an event that the relay is known
 //! to have. That is a *marker*.
 //!
 //! A read budget ends an answer at the first event that does not fit, so the marker comes only after all others. A
@@ -15,16 +15,16 @@ use super::{
     request::{Step, StoredRequest},
 };
 
-/// A marker comes with each answer, so it must cost little.
-const MAX_BYTES: usize = 1_024;
+/// A marker comes with each answer, so a longer event is remembered only if it comes first.
+const SHORT_BYTES: usize = 1_024;
 const MAX_MARKERS: usize = 4;
 /// After this time, the event may well be deleted.
 const TTL: Duration = Duration::from_secs(900);
 /// After this time, even a budget that was used up has room for a marker.
 const REFILL_DELAY: Duration = Duration::from_secs(1);
 
-/// The first short events that a relay has returned, each of another kind. Later pages are older, and so do not select
-/// them.
+/// The first short events that a relay has returned, each of another kind, and shortest first. Later pages are older,
+/// and so do not select them.
 #[derive(Default)]
 pub(super) struct Markers(Vec<(Event, Instant)>);
 
@@ -38,11 +38,20 @@ impl Markers {
         self.0.retain(|(_, recorded_at)| recorded_at.elapsed() < TTL);
 
         // Addressable events, like the slots of a mailbox, are replaced often.
-        let is_useful = event.json().len() <= MAX_BYTES
-            && matches!(event.class(), kinds::Class::Regular | kinds::Class::Replaceable)
-            && self.0.iter().all(|(known, _)| known.kind != event.kind);
-        if is_useful && self.0.len() < MAX_MARKERS {
+        if !matches!(event.class(), kinds::Class::Regular | kinds::Class::Replaceable) {
+            return;
+        }
+
+        let is_short = |event: &Event| event.json().len() <= SHORT_BYTES;
+        let is_other_kind = |known: &Event| known.kind != event.kind || !is_short(known);
+        let is_useful = if is_short(event) {
+            self.0.len() < MAX_MARKERS && self.0.iter().all(|(known, _)| is_other_kind(known))
+        } else {
+            self.0.is_empty()
+        };
+        if is_useful {
             self.0.push((event.clone(), Instant::now()));
+            self.0.sort_by_key(|(known, _)| known.json().len());
         }
     }
 

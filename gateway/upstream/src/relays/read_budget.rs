@@ -23,6 +23,8 @@ const HISTORY_SHARE: f64 = 0.5;
 const LIVE_SHARE: f64 = 0.8;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// A cut that follows a pause this soon counts as one more in a row.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 /// How soon evidence must follow an answer. A budget refills, so that is urgent only if one may have been reached.
 const URGENT_DELAY: Duration = Duration::from_secs(2);
@@ -87,8 +89,11 @@ impl ReadMeter {
     }
 
     /// Records that the relay has answered a probe, or sent a marker.
-    pub const fn record_evidence(&mut self) {
-        self.cuts_in_row = 0;
+    pub fn record_evidence(&mut self) {
+        // Short answers fit right after a pause. The pauses must still grow until a long event does.
+        if Instant::now() >= self.paused_until + RECOVERY_TIME {
+            self.cuts_in_row = 0;
+        }
     }
 
     /// Records that the relay has cut an answer. Returns a new budget, if it has named one or the cut shows one.

@@ -191,9 +191,9 @@ async fn articles_that_name_each_other_and_a_deleted_answer_come_to_rest() {
     let requests = relay.counts().requests.len();
     sleep(Duration::from_secs(1_000)).await;
 
-    // Only the quiet subscription is tested, and renewed.
+    // Only the quiet subscriptions are tested and renewed.
     let later = relay.counts().requests.split_off(requests);
-    assert!(later.len() <= 14 && later.iter().all(|request| request[2]["limit"] == 1), "{later:?}");
+    assert!(later.len() <= 27 && later.iter().all(|request| request[2]["limit"] == 1), "{later:?}");
 }
 
 #[tokio::test(start_paused = true)]

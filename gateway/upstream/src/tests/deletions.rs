@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::{
     Gateway, Relay,
-    context::aged,
+    context::{aged, answer, bridge, complete},
     scripted::Script,
     stream,
     sync::{down, sync_as},
@@ -120,5 +120,35 @@ async fn deletions_cross_after_the_filter_has_changed() {
             relay.has_exactly(&[ours, theirs, of_theirs, unrelated, of_ours]).await;
             gateway.apply(&[]).await;
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_deletions_of_context_come_whatever_has_become_of_its_note() {
+    let [author, other, asker, fan] = [(); 4].map(|()| Keys::generate());
+    // The age of the note in days, the author in the later filter, and the absence.
+    for (age, selected, away) in
+        [(20, &author, Duration::ZERO), (1, &other, Duration::ZERO), (1, &author, 35 * DAY)]
+    {
+        let gateway = Gateway::start().await;
+        let parent = aged(&asker, 1, &[], 90 * DAY.as_secs());
+        let note = answer(&author, 1, &parent, age * DAY.as_secs());
+        let context = [parent, answer(&fan, 1, &note, 3_600)];
+        let relay = Relay::new(Script::default(), &[&context[..], &[note]].concat());
+        let of = |keys: &Keys| {
+            [bridge(&relay, json!({"filter": {"authors": [keys.public_key().to_hex()]}}))]
+        };
+        gateway.apply(&of(&author)).await;
+        complete(&gateway).await;
+        assert_eq!(gateway.count_stored(&context).await, 2);
+
+        gateway.apply(&[]).await;
+        relay.store(&deletion(&asker, &context[0]));
+        relay.store(&deletion(&fan, &context[1]));
+        sleep(away).await;
+        gateway.apply(&of(selected)).await;
+        sleep(if away.is_zero() { DAY } else { Duration::from_secs(60) }).await;
+        assert_eq!(gateway.count_stored(&context).await, 0, "{age} days old, after {away:?}");
+        gateway.apply(&[]).await;
     }
 }

@@ -171,6 +171,28 @@ async fn a_sync_gets_all_when_another_device_has_used_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sync_of_only_long_events_gets_all_when_another_device_has_used_the_budget() {
+    let author = Keys::generate();
+    for lengths in [[5_000, 5_000, 60_000], [60_000, 5_000, 5_000]] {
+        let note = |n: usize| {
+            events::event(
+                &author,
+                1,
+                &"x".repeat(lengths[n % 3]),
+                &[],
+                events::now() - 7_200 * n as u64 - 900,
+            )
+        };
+        let all = Vec::from_iter((0..12).map(note));
+        for (name, script) in shared_relays().take(4) {
+            let (gateway, relay) = (Gateway::start().await, Relay::new(script, &all));
+            let (result, counts) = sync_as(&gateway, down(&relay), None).await;
+            assert!(result.is_ok() && counts["added"] == all.len(), "{name}: {result:?} {counts}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn hidden_events_among_the_newest_do_not_fail_a_long_probe() {
     let (gateway, author) = (Gateway::start().await, Keys::generate());
     let notes = heavy_notes(&author);

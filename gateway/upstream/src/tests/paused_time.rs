@@ -162,6 +162,7 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
         record_reading(stream: Arc<str>, reading: Reading) -> EarlierReading;
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
         refetch_entries(source: Source, after: u64) -> Vec<Entry>;
+        authors_by_relay(stream: Arc<str>) -> nostr_gateway_pipeline::upstream_store::AuthorsByRelay;
         waiting_events(key: StreamRelay) -> Vec<nostr_gateway_protocol::Event>;
         waiting_ids(key: StreamRelay) -> Vec<EventId>;
         due_retries(key: StreamRelay, before: u64, max: usize) -> Vec<EventId>;

@@ -9,9 +9,9 @@ use tokio::time::sleep;
 
 use super::{
     Gateway, Relay,
-    context::aged,
+    context::{Thread, aged, answer, bridge},
     events, notes,
-    scripted::{Habits, Script},
+    scripted::{Document, Habits, Script},
     stream,
 };
 
@@ -53,6 +53,7 @@ async fn late_events_of_a_forgotten_subscription_are_fetched() {
     // The ages of the relay's newest event and of the late one, and the minutes until that one is here.
     for (kind, newest_s, late_s, minutes) in [
         (1, 3 * HOUR_S, HOUR_S, 6),
+        (1, 0, 2 * HOUR_S, 1_440),
         (1_059, 45 * HOUR_S, 40 * HOUR_S, 6),
         (1_059, 0, 40 * HOUR_S, 1_440),
     ] {
@@ -79,6 +80,47 @@ async fn late_events_of_a_forgotten_subscription_are_fetched() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_test_that_the_read_budget_has_cut_proves_nothing() {
+    let (gateway, author) = (Gateway::start().await, Keys::generate());
+    let mut all = vec![aged(&author, 1, &[], 3_600)];
+    let script =
+        Script { document: Document::Json(json!({"software": "strfry"})), ..Script::default() };
+    let relay = Relay::new(script, &all);
+    gateway.apply(&[stream("s", &relay, json!({"filter": {"kinds": [1]}}))]).await;
+    sleep(60 * MINUTE).await;
+
+    // The budget has room for the first note, but not for this one.
+    relay.forget_subscriptions();
+    relay.change(|script| script.habits.read_budget = Some(3_000));
+    all.push(events::note(&author, &"x".repeat(5_000)));
+    relay.publish(&all[1]);
+    sleep(8 * 60 * MINUTE).await;
+
+    relay.change(|script| script.habits.read_budget = None);
+    sleep(20 * MINUTE).await;
+    assert_eq!(gateway.count_stored(&all).await, all.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_subscriptions_for_context_are_repaired() {
+    let gateway = Gateway::start().await;
+    let thread = Thread::new(3_600);
+    let mut all = thread.wanted();
+    let relay = Relay::new(Script::default(), &all);
+    gateway.apply(&[bridge(&relay, json!({}))]).await;
+    sleep(60 * MINUTE).await;
+
+    relay.forget_subscriptions();
+    for _ in 0..2 {
+        sleep(Duration::from_secs(5)).await;
+        all.push(answer(&Keys::generate(), 1, &thread.note, 0));
+        relay.publish(all.last().unwrap());
+    }
+    sleep(6 * MINUTE).await;
+    assert_eq!(gateway.count_stored(&all).await, all.len());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_quiet_relay_is_no_problem_and_gets_few_requests() {
     let gateway = Gateway::start().await;
     let relay = Relay::new(Script::default(), &notes(3, events::now() - 10_000));
@@ -88,7 +130,8 @@ async fn a_quiet_relay_is_no_problem_and_gets_few_requests() {
     let before = relay.counts().verb("REQ");
     sleep(60 * MINUTE).await;
     let requests = relay.counts().verb("REQ") - before;
-    assert!((12..=24).contains(&requests), "{requests}");
+    // Every five minutes: the test, its evidence, and the new subscription.
+    assert!((12..=36).contains(&requests), "{requests}");
     assert_eq!(gateway.status("s")["relays"][0]["state"], "live");
     assert_eq!(gateway.streams.problems().await.unwrap(), []);
 }

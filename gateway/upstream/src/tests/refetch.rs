@@ -278,3 +278,21 @@ async fn what_returns_past_a_disabled_plugin_is_kept_back_also_without_a_sending
         assert_eq!(kept, [id(&scene.subject)].into());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_answers_to_what_returns_past_a_disabled_plugin_are_kept_back_too() {
+    let scene = Scene::new(Script::default(), false).await;
+    let parent = scene.subject.id.to_hex();
+    let reply =
+        events::event(&Keys::generate(), 1, WORD, &[&["e", &parent]], events::now() - DAY_S);
+    scene.relay.store(&reply);
+    scene.set(Rule::Word, true).await;
+    scene.run().await;
+
+    scene.blocklist.0.store(false, Ordering::Relaxed);
+    scene.change_plugins(false).await;
+    scene.run().await;
+    let id = EventId::parse(&reply.id.to_hex()).unwrap();
+    let kept = in_no_time(scene.gateway.store.kept_back_among(vec![id])).await.unwrap();
+    assert_eq!(kept, [id].into());
+}

@@ -13,7 +13,7 @@ use crate::{
     backfill::PUBLIC_KINDS,
     relay::{UpstreamRelay, backfill::has_sole_subscription},
     relay_query::is_broad,
-    relays::{Answer, Cause, Connection, Fetch, Priority, Subscription},
+    relays::{Answer, Cause, Connection, Priority, Subscription},
 };
 
 /// The silence before the first test of a connection, which doubles up to that before each later one.
@@ -132,10 +132,11 @@ impl LiveSubscriptions<'_> {
         let Some(at) = self.open.iter().position(|open| open.id == test.subscription) else {
             return;
         };
-        let Open { subscription, signs, .. } = &mut self.open[at];
+        let Open { subscription, filters, signs, .. } = &mut self.open[at];
         signs.quiet_since = Instant::now();
         if let Some(replacement) = test.replacement.filter(|_| signs.events == test.events) {
             *subscription = replacement;
+            self.signals.renewed(filters.iter().map(|(part, _)| *part));
         }
 
         let is_served = signs.is_served || matches!(test.finding, Finding::Served | Finding::Lost);
@@ -210,8 +211,6 @@ impl Tester<'_> {
         let unseen = self.newest + 1..=quiet.until + MAX_CLOCK_ERROR_S;
         if stored.iter().any(|event| unseen.contains(&event.created_at)) {
             (Finding::Lost, None)
-        } else if stored.is_empty() && self.newest > 0 {
-            (Finding::Unknown, replacement)
         } else {
             (finding, replacement)
         }
@@ -219,14 +218,7 @@ impl Tester<'_> {
 
     /// Looks for events of the quiet time. An error is the finding after a request without an answer.
     async fn search(&self, quiet: Span, is_served: bool) -> Result<Finding, Finding> {
-        // If the subscription has had events, those of its replacement are the evidence for this answer.
-        let (filters, batch) = (self.within(quiet, 1), self.client.batch());
-        let fetch = if self.newest > 0 {
-            batch.fetch(&filters, Priority::Live, 0)
-        } else {
-            self.client.fetch(&filters, Priority::Live)
-        };
-        if !events_of(fetch).await?.is_empty() {
+        if !self.fetch(self.within(quiet, 1)).await?.is_empty() {
             return Ok(Finding::Lost);
         }
         if is_served || !self.filters.iter().any(is_broad) {
@@ -292,18 +284,15 @@ impl Tester<'_> {
     }
 
     async fn fetch(&self, filters: Vec<Filter>) -> Result<Vec<Event>, Finding> {
-        events_of(self.client.fetch(&filters, Priority::Live)).await
-    }
-}
-
-async fn events_of(fetch: Fetch<'_>) -> Result<Vec<Event>, Finding> {
-    let mut events = Vec::new();
-    match fetch.for_each(|event| events.push(event)).await {
-        Ok(Answer::Complete { .. }) => Ok(events),
-        Ok(Answer::Partial(_)) if !events.is_empty() => Ok(events),
-        Ok(Answer::Refused(Cause::Closed(_) | Cause::Notice(_) | Cause::Silent(_))) => {
-            Err(Finding::Lost)
+        let mut events = Vec::new();
+        let fetch = self.client.fetch(&filters, Priority::Live);
+        match fetch.for_each(|event| events.push(event)).await {
+            Ok(Answer::Complete { .. }) => Ok(events),
+            Ok(Answer::Partial(_)) if !events.is_empty() => Ok(events),
+            Ok(Answer::Refused(Cause::Closed(_) | Cause::Notice(_) | Cause::Silent(_))) => {
+                Err(Finding::Lost)
+            }
+            Ok(Answer::Partial(_) | Answer::Refused(_)) | Err(_) => Err(Finding::Unknown),
         }
-        Ok(Answer::Partial(_) | Answer::Refused(_)) | Err(_) => Err(Finding::Unknown),
     }
 }

@@ -163,3 +163,20 @@ async fn only_the_requests_of_followed_people_and_of_fetched_authors_are_asked_f
     home.publish(&aged(&fans[2], 62, &[&["relay", "ALL_RELAYS"]], 0));
     is_deleted(&replies[2]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_quoted_note_at_another_relay_comes_after_its_author_is_unbanned() {
+    let mut scene = Scene::new(Gateway::start().await);
+    let [home, hinted] = [(); 2].map(|()| Relay::empty());
+    let (ann, stranger) = (scene.friend(&[&home]), scene.stranger(&[]));
+    let quoted = [note_at(&hinted, &stranger, 90 * DAY_S)];
+    home.store(&quote(&ann, &quoted[0], &hinted.url()));
+    scene.gateway.set_banned(&hex(&stranger), true).await;
+    scene.start().await;
+    sleep(Duration::from_secs(900)).await;
+    assert_eq!(scene.gateway.count_stored(&quoted).await, 0);
+
+    scene.gateway.set_banned(&hex(&stranger), false).await;
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(scene.gateway.count_stored(&quoted).await, 1);
+}

@@ -185,11 +185,14 @@ impl Coverage {
         self.started_at
     }
 
-    /// The newest incomplete span that follows a complete one, as far as it lies before a time.
-    pub fn last_gap_before(&self, time: u64) -> Option<Span> {
-        let at = self.spans.iter().rposition(|span| span.until.saturating_add(1) < time)?;
-        let end = self.spans.get(at + 1).map_or(time, |next| next.from.min(time));
-        Some(Span { from: self.spans[at].until.saturating_sub(OVERLAP), until: end })
+    /// The newest incomplete span that follows a complete one, as far as it lies before a time. If no span has ended
+    /// before that time, the gap begins at `complete_at`.
+    pub fn last_gap_before(&self, time: u64, complete_at: Option<u64>) -> Option<Span> {
+        let ended = self.spans.partition_point(|span| span.until.saturating_add(1) < time);
+        let (before, after) = self.spans.split_at(ended);
+        let start = before.last().map(|span| span.until).or(complete_at)?;
+        let end = after.first().map_or(time, |next| next.from.min(time));
+        (start < end).then(|| Span { from: start.saturating_sub(OVERLAP), until: end })
     }
 
     /// The incomplete spans since a time, newest first. The first one has no end.

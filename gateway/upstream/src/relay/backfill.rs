@@ -142,6 +142,8 @@ impl BackfillRun<'_> {
 
         if jobs.is_empty() && !self.is_logged && !wanted.is_empty() {
             self.report_complete();
+            // The store logs why it fails.
+            let _ = self.relay.backfill.record_complete().await;
         }
         match next {
             Some((query, job)) => {

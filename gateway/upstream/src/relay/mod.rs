@@ -315,6 +315,9 @@ impl UpstreamRelay {
         client: Connection,
         backfill_limit: &mut BackfillLimit,
     ) -> Unavailable {
+        // The store logs why it fails.
+        let _ = self.backfill.record_first_read().await;
+
         let connected_at = Instant::now();
         let backfill_delay = backfill_limit.connected(connected_at);
         self.source.taken.reset();

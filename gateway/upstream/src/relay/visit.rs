@@ -61,6 +61,8 @@ impl UpstreamRelay {
     async fn fetch_all(&self, client: &Connection) -> Result<(), BackfillError> {
         let wanted = self.demand.borrow().wanted.clone();
         let backfill = self.backfill_on(client);
+        self.backfill.record_first_read().await?;
+
         let mut fetched = Vec::new();
         for part in &wanted {
             self.backfill.plan_reconnect(part).await?;
@@ -79,10 +81,13 @@ impl UpstreamRelay {
                 }
             }
         }
-        for part in fetched {
+        for part in &fetched {
             backfill.look_back(part).await?;
         }
         backfill.confirm().await?;
+        if fetched.len() == wanted.len() {
+            self.backfill.record_complete().await?;
+        }
 
         match &self.source.context {
             Some(context) => context.visit(self, client).await,

@@ -26,6 +26,16 @@ async fn is_stored(gateway: &Gateway, event: &Event) -> bool {
     gateway.count_stored(std::slice::from_ref(event)).await == 1
 }
 
+/// Lets 35 days pass, on the second of which the note is deleted.
+async fn delete_during_an_absence(relay: &Relay, author: &Keys, note: &Event) {
+    sleep(2 * DAY).await;
+    relay.store(&deletion(author, note));
+    sleep(33 * DAY).await;
+
+    // A live subscription would bring the newest request, however old it is.
+    relay.store(&deletion(author, &aged(author, 1, &[], 60)));
+}
+
 #[tokio::test(start_paused = true)]
 async fn deletions_are_fetched_back_to_when_the_stream_was_last_complete() {
     let author = Keys::generate();
@@ -45,13 +55,44 @@ async fn deletions_are_fetched_back_to_when_the_stream_was_last_complete() {
             assert!(is_stored(&gateway, &note).await);
 
             gateway.apply(&[]).await;
-            sleep(2 * DAY).await;
-            relay.store(&deletion(&author, &note));
-            sleep(33 * DAY).await;
+            delete_during_an_absence(&relay, &author, &note).await;
             gateway.apply(&streams).await;
             gateway.wait_for_relay("s", |relay| relay["state"] == "live").await;
             assert!(!is_stored(&gateway, &note).await, "{filter}, {history}");
             gateway.apply(&[]).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_are_fetched_back_to_a_first_run_that_was_stopped_early() {
+    let author = Keys::generate();
+    let key = author.public_key().to_hex();
+    let delay = Duration::from_secs(2);
+    for script in [Script::default(), Script::with_negentropy()] {
+        for (filter, history) in [
+            (json!({"kinds": [1]}), "all"),
+            (json!({"kinds": [1], "authors": [key]}), "30d"),
+            (json!({}), "7d"),
+        ] {
+            for further_answers in [0, 1, 3] {
+                let gateway = Gateway::start().await;
+                let note = aged(&author, 1, &[], 3_600);
+                let slow = Script { delay, ..script.clone() };
+                let relay = Relay::new(slow, std::slice::from_ref(&note));
+                let streams = [stream("s", &relay, json!({"filter": filter, "history": history}))];
+                gateway.apply(&streams).await;
+                gateway.has_stored(std::slice::from_ref(&note)).await;
+                sleep(further_answers * delay).await;
+
+                gateway.apply(&[]).await;
+                delete_during_an_absence(&relay, &author, &note).await;
+                gateway.apply(&streams).await;
+                gateway.wait_for_relay("s", |relay| relay["state"] == "live").await;
+                let case = format!("{filter}, {history}, after {further_answers} further answers");
+                assert!(!is_stored(&gateway, &note).await, "{case}");
+                gateway.apply(&[]).await;
+            }
         }
     }
 }

@@ -101,6 +101,8 @@ struct LiveSubscriptions<'a> {
     /// That of a quiet subscription, which runs in the same way.
     test: Option<BoxFuture<'a, LiveEvent>>,
     tests: u32,
+    /// Tests that have found a subscription lost since the last live event.
+    losses: u32,
     /// Queries that get their own subscriptions, because a relay that refuses one closes the other filters, too.
     apart: HashSet<QueryPartId>,
     /// The limits that the open subscriptions were made for.
@@ -130,6 +132,7 @@ impl UpstreamRelay {
             diagnosis: None,
             test: None,
             tests: 0,
+            losses: 0,
             apart: HashSet::new(),
             limits: client.limits(),
             limits_changed: client.relay().limits_changed(),
@@ -261,6 +264,10 @@ impl LiveSubscriptions<'_> {
             Reply::Event(event) => {
                 self.relay.status_tracker.record_event();
                 self.open[at].signs.record_event(&event);
+                if self.open[at].is_live {
+                    self.end_losses();
+                }
+
                 let open = &self.open[at];
                 // Some relays never send an EOSE.
                 let is_new = open.is_live
@@ -289,7 +296,7 @@ impl LiveSubscriptions<'_> {
                 self.renewals = 0;
             }
             if self.open.iter().all(|open| !open.signs.is_ignored) {
-                self.relay.status_tracker.serves();
+                self.report_served();
             }
             self.signals.set_ready();
         } else if self.again.is_some() && self.has_live() {

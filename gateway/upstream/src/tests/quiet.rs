@@ -48,6 +48,31 @@ async fn a_forgotten_subscription_is_repaired_and_its_events_are_fetched() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_relay_that_forgets_every_subscription_is_a_problem_until_an_event_comes_live() {
+    let (gateway, author) = (Gateway::start().await, Keys::generate());
+    let mut all = notes(3, events::now() - 10_000);
+    let relay = Relay::new(Script::default(), &all);
+    gateway.apply(&[stream("s", &relay, json!({"filter": {"kinds": [1]}}))]).await;
+    sleep(60 * MINUTE).await;
+
+    for _ in 0..3 {
+        assert_eq!(gateway.streams.problems().await.unwrap(), []);
+        relay.forget_subscriptions();
+        sleep(Duration::from_secs(5)).await;
+        all.push(events::note(&author, "missed"));
+        relay.publish(all.last().unwrap());
+        sleep(20 * MINUTE).await;
+        assert_eq!(gateway.count_stored(&all).await, all.len());
+    }
+    let problem = only_problem(&gateway).await;
+    assert!(!problem.is_serious() && problem.effect.contains("come late"), "{problem:?}");
+
+    relay.publish(&events::note(&author, "live again"));
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(gateway.streams.problems().await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn late_events_of_a_forgotten_subscription_are_fetched() {
     const HOUR_S: u64 = 3_600;
     // The ages of the relay's newest event and of the late one, and the minutes until that one is here.

@@ -1,7 +1,7 @@
 //! Tests subscriptions that bring no events. A quiet relay looks like one that has dropped the subscription, or that
 //! ignores its filter.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{Role, Scope, Span, Target};
 use nostr_gateway_protocol::{Event, Filter};
@@ -27,6 +27,9 @@ const MAX_CLOCK_ERROR_S: u64 = 900;
 const MAX_EXAMPLES: u64 = 20;
 const IGNORED: &str = "it returns no events for the stream's filter, although it has some; \
                        name two of kinds, authors and tags";
+/// Fewer lost subscriptions in a row are repaired without a problem.
+const MIN_REPORTED_LOSSES: u32 = 3;
+const KEEPS_LOSING: &str = "it keeps dropping the stream's subscriptions, so new events come late";
 
 /// What shows that a subscription works.
 pub(super) struct Signs {
@@ -158,8 +161,27 @@ impl LiveSubscriptions<'_> {
                     self.client.last_notice().map(|text| format!("; its last notice: {text}"));
                 self.report_partial(format!("{IGNORED}{}", notice.unwrap_or_default()));
             }
-            Finding::Lost => self.renew(at),
+            Finding::Lost => {
+                self.losses = self.losses.saturating_add(1);
+                self.renew(at);
+            }
             Finding::Unknown => {}
+        }
+    }
+
+    /// Reports that the relay answers all subscriptions.
+    pub(super) fn report_served(&self) {
+        if self.losses < MIN_REPORTED_LOSSES {
+            self.relay.status_tracker.serves();
+        } else {
+            self.relay.status_tracker.serves_in_part(Some(KEEPS_LOSING.to_owned()));
+        }
+    }
+
+    /// Called for each live event.
+    pub(super) fn end_losses(&mut self) {
+        if mem::take(&mut self.losses) >= MIN_REPORTED_LOSSES {
+            self.answered();
         }
     }
 

@@ -13,7 +13,7 @@ use super::Priority;
 /// No relay is assumed to have a smaller budget, unless it says so.
 const MIN_BUDGET: f64 = 256.0 * 1_024.0;
 /// The usual longest event, and as much again for what a relay adds to its budget until a probe arrives.
-const MAX_EVIDENCE_BYTES: f64 = 128.0 * 1_024.0;
+pub(super) const MAX_EVIDENCE_BYTES: f64 = 128.0 * 1_024.0;
 /// Enough to notice that another device at this address has used up the budget.
 const SHARED_EVIDENCE_BYTES: f64 = 8.0 * 1_024.0;
 /// The gateway takes this share of the rate.

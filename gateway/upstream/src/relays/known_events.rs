@@ -8,7 +8,7 @@ use std::time::Duration;
 use nostr_gateway_protocol::{Event, Filter, kinds};
 use tokio::time::Instant;
 
-use super::{filter_lists::List, markers::Markers, read_budget::MAX_EVIDENCE_BYTES};
+use super::{filter_lists::List, markers::Markers};
 
 /// A shorter answer is not worth the memory of its filter.
 const MIN_LONG_BYTES: u64 = 8 * 1_024;
@@ -50,7 +50,7 @@ impl LatestEvent {
         // Each probe downloads the event again, and a follow list can have hundreds of kilobytes.
         let bytes = event.json().len() as u64;
         let has_shorter = self.probe().is_some() && self.bytes < bytes;
-        if is_huge(bytes) || (bytes > MIN_LONG_BYTES && has_shorter) {
+        if bytes > MIN_LONG_BYTES && has_shorter {
             return;
         }
 
@@ -82,7 +82,7 @@ pub(super) struct LongestAnswer(Option<(Filter, Matches, Instant)>);
 impl LongestAnswer {
     pub fn record(&mut self, filter: &Filter, matches: Matches) {
         let longest = self.current().map_or(MIN_LONG_BYTES, |(_, known)| known.bytes);
-        if matches.bytes > longest && !is_huge(matches.bytes / matches.events) {
+        if matches.bytes > longest {
             self.0 = Some((filter.clone(), matches, Instant::now()));
         }
     }
@@ -105,11 +105,6 @@ impl LongestAnswer {
     }
 }
 
-/// Whether one event is more than any evidence needs. A probe for it would make the next answers need a long one, too.
-fn is_huge(bytes: u64) -> bool {
-    bytes as f64 > MAX_EVIDENCE_BYTES
-}
-
 #[cfg(test)]
 mod tests {
     use nostr_gateway_protocol::test_events::Author;
@@ -117,31 +112,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_prefers_a_short_event_and_never_asks_for_a_huge_one() {
+    fn a_probe_prefers_a_short_event() {
         let filter = Filter::parse(r#"{"kinds":[1,3]}"#).unwrap();
         // The lengths of a note and of a later follow list, and the kind for which the probe asks.
         for (note, list, kind) in [
-            (Some(100), 1_000, Some(3)),
-            (Some(100), 40_000, Some(1)),
-            (Some(50_000), 40_000, Some(3)),
-            (None, 40_000, Some(3)),
-            (None, 400_000, None),
+            (Some(100), 1_000, 3),
+            (Some(100), 40_000, 1),
+            (Some(50_000), 40_000, 3),
+            (None, 40_000, 3),
+            (None, 400_000, 3),
         ] {
             let mut latest = LatestEvent::default();
             for (kind, bytes) in note.map(|bytes| (1, bytes)).into_iter().chain([(3, list)]) {
                 latest.record(&filter, &Author::new(1).sign(1, kind, &[], &"x".repeat(bytes)));
             }
             let kinds = latest.probe().and_then(|probe| probe.kinds);
-            assert_eq!(kinds, kind.map(|kind| vec![kind]), "{note:?}, {list}");
-        }
-    }
-
-    #[test]
-    fn a_long_probe_never_asks_for_huge_events() {
-        for (events, limit) in [(1, None), (100, Some(10))] {
-            let mut longest = LongestAnswer::default();
-            longest.record(&Filter::default(), Matches { events, bytes: 400_000 });
-            assert_eq!(longest.probe(40_000).and_then(|probe| probe.limit), limit);
+            assert_eq!(kinds, Some(vec![kind]), "{note:?}, {list}");
         }
     }
 }

@@ -102,9 +102,11 @@ impl<'c> StoredRequest<'c> {
         }
 
         filters.extend(marker.as_ref().map(|marker| marker.filter.clone()));
+        let mut subscription = connection.subscribe_now(filters).await?;
+        subscription.is_probe = priority == Priority::Probe;
         Ok(Self {
             connection,
-            subscription: connection.subscribe_now(filters).await?,
+            subscription,
             _spare_subscription: spare_subscription,
             _budget: budget,
             marker,

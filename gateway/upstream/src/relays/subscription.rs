@@ -19,6 +19,7 @@ use super::{
     known_events::Matches,
     link::Client,
     pacing::Lane,
+    read_budget::MAX_EVIDENCE_BYTES,
     refusal::{is_over_read_budget, named_read_budget},
 };
 
@@ -44,6 +45,8 @@ pub struct Subscription {
     connection: Connection,
     items: Items,
     filters: Vec<Filter>,
+    /// It asks only for evidence.
+    pub(super) is_probe: bool,
     /// For each filter, whether a stored event has matched it. Empty after the EOSE.
     is_matched: Vec<bool>,
     /// For each filter, the stored events that no other one has matched. Empty after the EOSE.
@@ -97,6 +100,7 @@ impl Connection {
             matches: vec![Matches::default(); filters.len()],
             unmatched: Vec::new(),
             filters,
+            is_probe: false,
             sent_at: Instant::now(),
             stored_event_at: None,
             stalled_before: self.stalled(),
@@ -214,6 +218,12 @@ impl Subscription {
             return;
         };
         self.connection.link().usage.lock().stored_bytes += bytes;
+
+        // Such an event makes the next answers need a long probe, too. If probes renewed it, they would never end.
+        if self.is_probe && bytes as f64 > MAX_EVIDENCE_BYTES {
+            return;
+        }
+
         let uses_markers = self.connection.uses_markers();
         let mut known = self.connection.known_events().lock();
         if matches.events == 0 && !known.markers.contains(filter) {

@@ -303,3 +303,43 @@ async fn one_probe_covers_the_requests_for_the_context_of_many_notes() {
     let short = requests.iter().filter(|request| request[2]["limit"] == 1).count();
     assert!(short * 5 <= requests.len(), "{short} of {}", requests.len());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_among_huge_events_is_noticed() {
+    let author = Keys::generate();
+    let text = "x".repeat(200_000);
+    let note = |n: u64| events::event(&author, 1, &text, &[], events::now() - 7_200 - n * 8_000);
+    let all = Vec::from_iter((0..12).map(note));
+
+    let gateway = Gateway::start().await;
+    let relay = Relay::new(with_budget(false, Script::default()), &all);
+    gateway.apply(&[stream("s", &relay, json!({"filter": {"kinds": [1]}}))]).await;
+    truly_complete(&gateway, &all, "huge events").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_do_not_go_on_downloading_a_huge_event() {
+    let (gateway, tasks) = (Gateway::start().await, Tasks::new());
+    let list = events::event(&Keys::generate(), 3, &"x".repeat(365_000), &[], events::now());
+    let relay = Relay::new(Script::default(), &[list]);
+    let access = Access::new(gateway.setup.options.clone());
+    let remote = gateway.setup.relays.get(&relay.url());
+    let client = remote.connect(&access, Purpose::Stream, &tasks).await.ok().unwrap();
+    let fetch = async |kind: u16| {
+        let filter = Filter { kinds: Some(vec![kind]), limit: Some(10), ..Filter::default() };
+        MailConnection::fetch(&client, &filter).await.unwrap();
+    };
+    fetch(3).await;
+    assert!(relay.counts().events_sent > 0);
+
+    // Each of these empty answers needs evidence.
+    let poll_for_twenty_minutes = async || {
+        for _ in 0..20 {
+            fetch(1).await;
+            sleep(Duration::from_secs(60)).await;
+        }
+        relay.counts().events_sent
+    };
+    let at_first = poll_for_twenty_minutes().await;
+    assert_eq!(poll_for_twenty_minutes().await, at_first);
+}

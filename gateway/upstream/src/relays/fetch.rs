@@ -159,7 +159,11 @@ impl<'c> Fetch<'c> {
 
     async fn send_next(&self) -> Result<StoredRequest<'c>, RelayClientError> {
         let filters = self.next_filters();
-        let marker = self.connection.marker_for(&filters).filter(|_| self.may_use_markers);
+        let marker = if self.may_use_markers {
+            self.connection.marker_for(&filters, self.priority).await?
+        } else {
+            None
+        };
         StoredRequest::send_with_marker(self.connection, filters, marker, self.priority).await
     }
 

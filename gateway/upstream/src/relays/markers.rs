@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Connection, Priority, RelayClientError,
+    client::Document,
     limits::Limit,
     request::{Step, StoredRequest},
 };
@@ -18,15 +19,22 @@ use super::{
 /// A marker comes with each answer, so a longer event is remembered only if it comes first.
 const SHORT_BYTES: usize = 1_024;
 const MAX_MARKERS: usize = 4;
-/// After this time, the event may well be deleted.
+/// An event that has not come for this long may well be deleted. A search that has found none is repeated then.
 const TTL: Duration = Duration::from_secs(900);
 /// After this time, even a budget that was used up has room for a marker.
 const REFILL_DELAY: Duration = Duration::from_secs(1);
+/// Profiles, reactions and relay lists: public relays have them, and they are short.
+const SEARCHED_KINDS: [u16; 3] = [0, 7, 10_002];
+const SEARCH_LIMIT: u64 = 2;
 
 /// The first short events that a relay has returned, each of another kind, and shortest first. Later pages are older,
 /// and so do not select them.
 #[derive(Default)]
-pub(super) struct Markers(Vec<(Event, Instant)>);
+pub(super) struct Markers {
+    /// Each with the time at which it last came.
+    events: Vec<(Event, Instant)>,
+    failed_search_at: Option<Instant>,
+}
 
 pub(super) struct Marker {
     pub id: EventId,
@@ -35,7 +43,11 @@ pub(super) struct Marker {
 
 impl Markers {
     pub fn record(&mut self, event: &Event) {
-        self.0.retain(|(_, recorded_at)| recorded_at.elapsed() < TTL);
+        self.events.retain(|(_, came_at)| came_at.elapsed() < TTL);
+        if let Some((_, came_at)) = self.events.iter_mut().find(|(known, _)| known.id == event.id) {
+            *came_at = Instant::now();
+            return;
+        }
 
         // Addressable events, like the slots of a mailbox, are replaced often.
         if !matches!(event.class(), kinds::Class::Regular | kinds::Class::Replaceable) {
@@ -45,27 +57,39 @@ impl Markers {
         let is_short = |event: &Event| event.json().len() <= SHORT_BYTES;
         let is_other_kind = |known: &Event| known.kind != event.kind || !is_short(known);
         let is_useful = if is_short(event) {
-            self.0.len() < MAX_MARKERS && self.0.iter().all(|(known, _)| is_other_kind(known))
+            self.events.len() < MAX_MARKERS
+                && self.events.iter().all(|(known, _)| is_other_kind(known))
         } else {
-            self.0.is_empty()
+            self.events.is_empty()
         };
         if is_useful {
-            self.0.push((event.clone(), Instant::now()));
-            self.0.sort_by_key(|(known, _)| known.json().len());
+            self.insert(event.clone());
         }
+    }
+
+    /// Adds an event, if need be in place of the longest one.
+    fn insert(&mut self, event: Event) {
+        self.events.retain(|(known, _)| known.id != event.id);
+        self.events.truncate(MAX_MARKERS - 1);
+        self.events.push((event, Instant::now()));
+        self.events.sort_by_key(|(known, _)| known.json().len());
+    }
+
+    fn needs_search(&self, filters: &[Filter]) -> bool {
+        self.beside(filters).is_none() && self.failed_search_at.is_none_or(|at| at.elapsed() >= TTL)
     }
 
     /// Whether this is the filter of a marker.
     pub fn contains(&self, filter: &Filter) -> bool {
-        self.0.iter().any(|(event, _)| filter.ids.as_deref() == Some(&[event.id]))
+        self.events.iter().any(|(event, _)| filter.ids.as_deref() == Some(&[event.id]))
     }
 
     /// One that none of these filters selects, because it would then come too early.
     fn beside(&self, filters: &[Filter]) -> Option<Marker> {
-        let is_usable = |(event, recorded_at): &&(Event, Instant)| {
-            recorded_at.elapsed() < TTL && !filters.iter().any(|filter| filter.matches(event))
+        let is_usable = |(event, came_at): &&(Event, Instant)| {
+            came_at.elapsed() < TTL && !filters.iter().any(|filter| filter.matches(event))
         };
-        let (event, _) = self.0.iter().find(is_usable)?;
+        let (event, _) = self.events.iter().find(is_usable)?;
 
         // Some relays demand authors or kinds in each filter.
         let filter = Filter {
@@ -82,13 +106,30 @@ impl Markers {
 impl Connection {
     /// Read budgets are known of strfry, which answers filters in their order. Other programs count each filter.
     pub(super) fn uses_markers(&self) -> bool {
-        let software = self.announced().software.as_deref().unwrap_or_default();
-        software.contains("strfry") || self.relay().meter.lock().has_budget()
+        let announced = self.announced();
+        let may_be_strfry = announced.document != Document::Read
+            || announced.software.as_ref().is_some_and(|software| software.contains("strfry"));
+        may_be_strfry || self.relay().meter.lock().has_budget()
     }
 
-    /// The marker for a request, if it has room for one.
-    pub(super) fn marker_for(&self, filters: &[Filter]) -> Option<Marker> {
-        let marker = self.known_events().lock().markers.beside(filters)?;
+    /// The marker for a request, if the relay has a fitting event, and the request has room for it.
+    pub(super) async fn marker_for(
+        &self,
+        filters: &[Filter],
+        priority: Priority,
+    ) -> Result<Option<Marker>, RelayClientError> {
+        if self.uses_markers() && self.known_events().lock().markers.needs_search(filters) {
+            // Boxed, because it is large and rare.
+            let found = Box::pin(self.search_marker(filters, priority)).await?;
+            let markers = &mut self.known_events().lock().markers;
+            match found {
+                Some(event) => markers.insert(event),
+                None => markers.failed_search_at = Some(Instant::now()),
+            }
+        }
+        let Some(marker) = self.known_events().lock().markers.beside(filters) else {
+            return Ok(None);
+        };
 
         let mut limits = self.limits();
         let learned = self.treatment().lock().limits.get(Limit::Filters);
@@ -96,7 +137,31 @@ impl Connection {
             limits.filters += 1;
         }
         let all = Vec::from_iter(filters.iter().chain([&marker.filter]));
-        (limits.group(all, |filter| filter).len() == 1).then_some(marker)
+        Ok((limits.group(all, |filter| filter).len() == 1).then_some(marker))
+    }
+
+    /// Asks for any short event that these filters do not select.
+    async fn search_marker(
+        &self,
+        filters: &[Filter],
+        priority: Priority,
+    ) -> Result<Option<Event>, RelayClientError> {
+        for delay in [Duration::ZERO, REFILL_DELAY] {
+            sleep(delay).await;
+            let mut request =
+                StoredRequest::send(self, vec![outside_of(filters)], priority).await?;
+            let mut events = Vec::new();
+            while let Step::Event(event) = request.next().await? {
+                events.push(event);
+            }
+
+            // An empty answer may be cut.
+            if !events.is_empty() {
+                events.retain(|event| !filters.iter().any(|filter| filter.matches(event)));
+                return Ok(events.into_iter().min_by_key(|event| event.json().len()));
+            }
+        }
+        Ok(None)
     }
 
     /// Finds out why an answer has ended without its marker: the relay has cut it, or the event is gone.
@@ -111,7 +176,23 @@ impl Connection {
             }
         }
 
-        self.known_events().lock().markers.0.retain(|(event, _)| event.id != marker.id);
+        self.known_events().lock().markers.events.retain(|(event, _)| event.id != marker.id);
         Ok(())
     }
+}
+
+/// Selects events of other kinds than these filters, or else older ones. If neither is possible, it selects the newest
+/// events: at a public relay, these are rarely by the authors or with the tags of a filter.
+fn outside_of(filters: &[Filter]) -> Filter {
+    let is_selected = |kind: &u16| {
+        filters.iter().any(|filter| filter.kinds.as_ref().is_none_or(|kinds| kinds.contains(kind)))
+    };
+    let other_kinds = Vec::from_iter(SEARCHED_KINDS.into_iter().filter(|kind| !is_selected(kind)));
+    let search = Filter { limit: Some(SEARCH_LIMIT), ..Filter::default() };
+    if !other_kinds.is_empty() {
+        return Filter { kinds: Some(other_kinds), ..search };
+    }
+
+    let since = filters.iter().map(|filter| filter.since.unwrap_or(0)).min().unwrap_or(0);
+    Filter { kinds: Some(SEARCHED_KINDS.into()), until: since.checked_sub(1), ..search }
 }

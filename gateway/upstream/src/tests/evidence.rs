@@ -1,7 +1,7 @@
 //! Crosses relays that cut their answers without a word with the parts that read them. Each part gets all events,
 //! and never says that it is complete before.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use nostr_gateway_pipeline::mail_relays::MailConnection;
 use nostr_gateway_protocol::Filter;
@@ -18,7 +18,7 @@ use super::{
     stream,
     sync::{down, sync_as},
 };
-use crate::relays::{Access, Purpose};
+use crate::relays::{Access, Answer, Priority, Purpose};
 
 /// That of relay.damus.io.
 pub const BUDGET: u64 = 1_048_570;
@@ -342,4 +342,102 @@ async fn probes_do_not_go_on_downloading_a_huge_event() {
     };
     let at_first = poll_for_twenty_minutes().await;
     assert_eq!(poll_for_twenty_minutes().await, at_first);
+}
+
+/// Short notes of the last hour, and before them a long one and another short one.
+fn notes_around_a_long_one(author: &Keys) -> Vec<Event> {
+    let note = |(n, length): (usize, usize)| {
+        events::event(author, 1, &"x".repeat(length), &[], events::now() - 600 * (n as u64 + 1))
+    };
+    [10, 10, 60_000, 10].into_iter().enumerate().map(note).collect()
+}
+
+/// Relays with too little left for a long event, of which only some tell their program. Each has others' events, too.
+fn nearly_used_up_relays(wanted: &[Event]) -> Vec<(String, Relay)> {
+    let other = |kind: u16| events::event(&Keys::generate(), kind, "", &[], events::now() - 90_000);
+    let all = [wanted, &[1, 7, 10_002].map(other)].concat();
+
+    let mut relays = Vec::new();
+    for is_strfry in [true, false] {
+        let document =
+            if is_strfry { Document::Json(json!({"software": "strfry"})) } else { Document::None };
+        for (is_named, left) in [(true, 600), (false, 0), (true, 8_000), (false, 30_000)] {
+            let mut script = with_budget(is_named, Script::default());
+            script.document = document.clone();
+            script.habits.read_by_others = BUDGET - left;
+            relays.push((
+                format!("{left} bytes left, strfry: {is_strfry}"),
+                Relay::new(script, &all),
+            ));
+        }
+    }
+    relays
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_is_noticed_although_the_request_selects_all_known_events() {
+    let (gateway, author, tasks) = (Gateway::start().await, Keys::generate(), Tasks::new());
+    let notes = notes_around_a_long_one(&author);
+    let since = events::now() - 7_200;
+    for filter in [
+        json!({"authors": [author.public_key().to_hex()], "kinds": [1, 7]}),
+        json!({"authors": [author.public_key().to_hex()]}),
+        json!({"since": since}),
+    ] {
+        let filters = [Filter::parse(&filter.to_string()).unwrap()];
+        for (name, relay) in nearly_used_up_relays(&notes) {
+            let access = Access::new(gateway.setup.options.clone());
+            let remote = gateway.setup.relays.get(&relay.url());
+            let client = remote.connect(&access, Purpose::Stream, &tasks).await.ok().unwrap();
+            let mut ids = HashSet::new();
+            let fetch = client.fetch(&filters, Priority::Owner);
+            let answer = fetch.for_each(|event| _ = ids.insert(event.id)).await.unwrap();
+
+            let is_complete = matches!(answer, Answer::Complete { .. });
+            assert_eq!(is_complete, ids.len() == notes.len(), "{name}, {filter}: {answer:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn mail_gets_all_slots_when_another_device_has_used_the_budget() {
+    let (gateway, writer, tasks) = (Gateway::start().await, Keys::generate(), Tasks::new());
+    let slot = |(name, length, age_s): (&str, usize, u64)| {
+        events::event(&writer, 30_078, &"x".repeat(length), &[&["d", name]], events::now() - age_s)
+    };
+    let slots = [("head", 100, 60), ("piece", 40_000, 120)].map(slot);
+    let filter = json!({"kinds": [30_078], "#d": ["head", "piece", "unused"], "limit": 3});
+
+    for (name, relay) in nearly_used_up_relays(&slots) {
+        let access = Access::new(gateway.setup.options.clone());
+        let remote = gateway.setup.relays.get(&relay.url());
+        let client = remote.connect(&access, Purpose::Stream, &tasks).await.ok().unwrap();
+        let found =
+            MailConnection::fetch(&client, &Filter::parse(&filter.to_string()).unwrap()).await;
+        assert_eq!(found.map(|events| events.len()), Ok(slots.len()), "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_marker_is_searched_for_once_whether_the_relay_has_one_or_not() {
+    let (gateway, tasks) = (Gateway::start().await, Tasks::new());
+    let reaction = events::event(&Keys::generate(), 7, "+", &[], events::now() - 600);
+    let filter = Filter { kinds: Some(vec![30_078]), limit: Some(10), ..Filter::default() };
+
+    // Without a marker, each empty answer is requested twice, and so is the search.
+    for (stored, requests) in [(vec![reaction], 1 + 20), (vec![], 2 + 2 * 20)] {
+        let document = Document::Json(json!({"software": "strfry"}));
+        let relay = Relay::new(Script { document, ..Script::default() }, &stored);
+        let access = Access::new(gateway.setup.options.clone());
+        let remote = gateway.setup.relays.get(&relay.url());
+        let client = remote.connect(&access, Purpose::Stream, &tasks).await.ok().unwrap();
+
+        // A marker that keeps coming stays in use.
+        let interval = Duration::from_secs(if stored.is_empty() { 30 } else { 300 });
+        for _ in 0..20 {
+            MailConnection::fetch(&client, &filter).await.unwrap();
+            sleep(interval).await;
+        }
+        assert_eq!(relay.counts().verb("REQ"), requests);
+    }
 }

@@ -28,12 +28,15 @@ pub enum GroupPurpose {
     Lists = 1,
     /// The answers to their notes, which are read elsewhere.
     Answers = 2,
-    /// Their requests to delete or to vanish. They are no longer followed, but the relay has delivered their posts.
+    /// Their requests to delete or to vanish. The relay has delivered events of theirs, but is not read for them.
     Deletions = 3,
+    /// Nothing: this group has no authors, and only records that other people's lists or notes have led to the relay.
+    Suggested = 4,
 }
 
 impl GroupPurpose {
-    pub const ALL: [Self; 4] = [Self::Notes, Self::Lists, Self::Answers, Self::Deletions];
+    pub const ALL: [Self; 5] =
+        [Self::Notes, Self::Lists, Self::Answers, Self::Deletions, Self::Suggested];
 }
 
 /// Authors that are queried at one relay together.

@@ -128,7 +128,7 @@ pub trait UpstreamStore: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Vec<Entry>, StoreError>>;
 
     /// Loads for each relay of a stream the authors of the stored events that it was the first to deliver, other than
-    /// profiles and requests. It reads all events.
+    /// profiles, the lists that index relays have, and requests. It reads all events.
     fn authors_by_relay(
         &self,
         stream: Arc<str>,

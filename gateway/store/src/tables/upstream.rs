@@ -35,11 +35,11 @@ impl UpstreamTables {
             let Some(start) = next else { return Ok(by_relay) };
             end = start + SCAN_ROWS;
 
-            // The kinds are those of profiles, relay lists, and requests to delete or to vanish.
+            // The kinds are those of profiles, follow lists, relay lists, and requests to delete or to vanish.
             let query = sqlx::query_as(
                 "SELECT substr(name, length(?1) + 1), pubkey FROM ( \
                      SELECT DISTINCT origin, author FROM events NOT INDEXED \
-                     WHERE row >= ?2 AND row < ?3 AND kind NOT IN (0, 10002, 5, 62) \
+                     WHERE row >= ?2 AND row < ?3 AND kind NOT IN (0, 3, 10002, 5, 62) \
                  ) JOIN origins USING (origin) JOIN authors USING (author) WHERE substr(name, 1, length(?1)) = ?1",
             );
             let query = query.bind(&prefix).bind(start).bind(end);

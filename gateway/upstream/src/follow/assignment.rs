@@ -3,10 +3,10 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
 };
 
-use nostr_gateway_pipeline::follow_store::GroupPurpose;
+use nostr_gateway_pipeline::{follow_store::GroupPurpose, upstream_store::AuthorsByRelay};
 use nostr_gateway_protocol::PublicKey;
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
     plan::{KnownRelayList, Plan, SubstitutionReason},
     relay_address::RelayAddress,
     relay_authors::{PlannedQuery, RelayAuthors},
+    suggested_relays::SuggestedRelays,
 };
 use crate::UpstreamConfig;
 
@@ -35,6 +36,9 @@ pub(super) struct AssignmentInput<'a> {
     pub fallback: &'a [RelayAddress],
     /// What each relay has been asked so far.
     pub asked: &'a BTreeMap<RelayAddress, RelayAuthors>,
+    pub suggested: &'a SuggestedRelays,
+    /// Whose stored events each relay has delivered, if the store has just been read for that.
+    pub delivered: Option<&'a AuthorsByRelay>,
     /// The authors whose relay list was searched for. That of others may still arrive.
     pub searched: &'a BTreeSet<PublicKey>,
     /// If set, relays lose the authors that they do not need any more, as of this Unix time. Otherwise these stay,
@@ -140,17 +144,53 @@ impl AssignmentInput<'_> {
         }
     }
 
-    /// The posts of former follows stay stored, so their deletions must still come. No relay is contacted only for that.
+    /// Events stay stored when their relay is no longer read for their author, so their deletions must still come.
     fn add_deletions(&self, all: &mut Assignments) {
-        for (relay, query) in all {
-            let Some(asked) = self.asked.get(relay) else { continue };
-            let has_posts = |author: &&PublicKey| self.latest_posts.at(relay, author).is_some();
-            let carried = asked.authors(GroupPurpose::Notes).filter(has_posts);
-            let all_carried = carried.chain(asked.authors(GroupPurpose::Deletions));
-            query
-                .deletions
-                .extend(all_carried.filter(|author| self.author_lists.is_stranger(author)));
+        let stored =
+            self.delivered.map(|by_relay| BTreeSet::from_iter(by_relay.values().flatten()));
+        let is_wanted = |author: &PublicKey| {
+            !self.author_lists.is_banned(author)
+                && stored.as_ref().is_none_or(|stored| stored.contains(author))
+        };
+
+        for (relay, query) in all.iter_mut() {
+            query.deletions =
+                self.unread_authors(relay, query).into_iter().filter(is_wanted).collect();
         }
+
+        // Until the first search for lists ends, some relays of the previous run are only missing for now.
+        if self.searched.is_empty() {
+            return;
+        }
+        for relay in self.suggested.iter() {
+            if let Entry::Vacant(entry) = all.entry(relay.clone()) {
+                let mut query = PlannedQuery::default();
+                query.deletions =
+                    self.unread_authors(relay, &query).into_iter().filter(is_wanted).collect();
+                if !query.deletions.is_empty() {
+                    entry.insert(query);
+                }
+            }
+        }
+    }
+
+    /// The authors whose events a relay has delivered, and whose deletions this query would not bring.
+    fn unread_authors(&self, relay: &RelayAddress, query: &PlannedQuery) -> BTreeSet<PublicKey> {
+        let mut authors = BTreeSet::new();
+        if let Some(asked) = self.asked.get(relay) {
+            let has_posts = |author: &&PublicKey| self.latest_posts.at(relay, author).is_some();
+            authors.extend(asked.authors(GroupPurpose::Notes).filter(has_posts));
+            authors.extend(asked.authors(GroupPurpose::Deletions));
+        }
+
+        // Where a relay is read for posts, its context asks about all these authors.
+        let has_posts = query.own || !query.notes.is_empty() || !query.answers.is_empty();
+        if !has_posts {
+            let delivered = self.delivered.and_then(|by_relay| by_relay.get(relay.as_str()));
+            authors.extend(delivered.into_iter().flatten());
+        }
+
+        &authors - &query.notes
     }
 
     /// By NIP-65, answers go to the relays from which an author reads.

@@ -104,9 +104,8 @@ impl AuthorLists {
         &self.authors
     }
 
-    /// Whether an author is neither followed nor banned.
-    pub fn is_stranger(&self, author: &PublicKey) -> bool {
-        !self.authors.contains(author) && !self.banned.contains(author)
+    pub fn is_banned(&self, author: &PublicKey) -> bool {
+        self.banned.contains(author)
     }
 
     /// The read and write relays of the keys themselves.

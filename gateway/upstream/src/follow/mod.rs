@@ -19,6 +19,7 @@ mod relay_authors;
 mod relay_health;
 mod replan;
 mod status;
+mod suggested_relays;
 mod visits;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -30,7 +30,7 @@ pub struct PlannedQuery {
     pub lists: BTreeSet<PublicKey>,
     /// Authors whose notes are read elsewhere, and get their answers here.
     pub answers: BTreeSet<PublicKey>,
-    /// Former follows, whose deletions are wanted.
+    /// Authors whose events are stored but no longer read here, so that only their deletions are wanted.
     pub deletions: BTreeSet<PublicKey>,
     /// Other relays are chosen by these lists, so they go before the notes.
     pub lists_first: bool,

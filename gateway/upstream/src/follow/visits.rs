@@ -27,6 +27,8 @@ pub(super) enum Errand {
     Lookup,
     /// The context of stored notes. It waits until the notes of all relays are there.
     Answers,
+    /// Those of stored events, at a relay that is not read for notes.
+    Deletions,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -56,6 +58,7 @@ struct Record {
     /// `None` if the relay is not asked for that.
     notes: Option<Due>,
     answers: Option<Due>,
+    deletions: Option<Due>,
     lookup: Due,
     wants: Vec<Want>,
     /// How many of them the last lookup has requested. Later ones wait for the next.
@@ -76,6 +79,7 @@ impl Record {
             (Errand::Notes, self.notes),
             (Errand::Lookup, lookup),
             (Errand::Answers, self.answers),
+            (Errand::Deletions, self.deletions),
         ];
         all.into_iter().filter_map(move |(errand, due)| {
             let due = due.filter(|due| due.has_come(now) && !self.is_open)?;
@@ -84,7 +88,7 @@ impl Record {
     }
 
     fn dues(&mut self) -> impl Iterator<Item = &mut Due> {
-        self.notes.iter_mut().chain(&mut self.answers)
+        self.notes.iter_mut().chain(&mut self.answers).chain(&mut self.deletions)
     }
 
     /// Drops the requested wants, unless the lookup has failed and is repeated.
@@ -106,6 +110,7 @@ impl Record {
             Errand::Notes => (self.notes.as_mut(), VISIT_INTERVAL_S),
             Errand::Lookup => (Some(&mut self.lookup), MIN_LOOKUP_INTERVAL_S),
             Errand::Answers => (self.answers.as_mut(), VISIT_INTERVAL_S),
+            Errand::Deletions => (self.deletions.as_mut(), VISIT_INTERVAL_S),
         };
         match due {
             Some(due) if result.is_ok() => *due = Due::after(interval, now),
@@ -147,6 +152,8 @@ impl Visits {
         let keep = |due: Option<Due>, is_asked: bool| is_asked.then_some(due.unwrap_or_default());
         record.notes = keep(record.notes, !query.notes.is_empty());
         record.answers = keep(record.answers, has_context && record.authors > 0);
+        record.deletions =
+            keep(record.deletions, query.notes.is_empty() && !query.deletions.is_empty());
         if has_new_authors {
             record.hasten();
         }
@@ -158,6 +165,7 @@ impl Visits {
             if !is_asked(relay) {
                 record.notes = None;
                 record.answers = None;
+                record.deletions = None;
             }
             is_asked(relay)
                 || record.is_open
@@ -165,6 +173,10 @@ impl Visits {
                 || !record.wants.is_empty()
                 || !record.lookup.has_come(now)
         });
+    }
+
+    pub fn contains(&self, relay: &RelayAddress) -> bool {
+        self.0.contains_key(relay)
     }
 
     /// An open relay needs no visits. Returns the wants that have waited for one.
@@ -247,14 +259,14 @@ impl Visits {
     pub fn status(&self, now: u64) -> VisitStatus {
         let mut status = VisitStatus::default();
         for record in self.0.values().filter(|record| !record.is_open) {
-            if record.notes.is_none() && record.answers.is_none() {
+            let daily = [record.notes, record.answers, record.deletions];
+            if daily.iter().all(Option::is_none) {
                 continue;
             }
             let is_pending = |(errand, failures)| errand != Errand::Lookup && failures == 0;
             status.relays += 1;
             status.pending += usize::from(record.due(now).any(is_pending));
-            status.failed +=
-                usize::from(record.notes.iter().chain(&record.answers).any(|due| due.failures > 0));
+            status.failed += usize::from(daily.iter().flatten().any(|due| due.failures > 0));
         }
         status
     }

@@ -30,6 +30,7 @@ use super::{
     relay_health::Healths,
     replan::ReplanSchedule,
     status::{NamedAuthors, StatusInput, VisitStatus},
+    suggested_relays::SuggestedRelays,
     visits::Visits,
 };
 use crate::RelayState;
@@ -69,6 +70,7 @@ pub(super) struct FollowActor {
     fallback: Vec<RelayAddress>,
     /// What each relay is asked, whether it is open or visited.
     asked: BTreeMap<RelayAddress, RelayAuthors>,
+    suggested: SuggestedRelays,
     /// Relays whose saved groups are out of date.
     unsaved: BTreeSet<RelayAddress>,
     open: BTreeMap<RelayAddress, Open>,
@@ -128,6 +130,7 @@ impl FollowActor {
             discover,
             fallback: read(&config.fallback),
             asked: BTreeMap::new(),
+            suggested: SuggestedRelays::default(),
             unsaved: BTreeSet::new(),
             open: BTreeMap::new(),
             suspended: None,
@@ -231,6 +234,12 @@ impl FollowActor {
         self.follow.latest_posts.restore(latest_posts);
         let rules = trusted_rules(&self.start);
         for group in groups {
+            // The rules for other people's relays may be stricter now.
+            if group.purpose == GroupPurpose::Suggested {
+                self.suggested.add(&self.start.rules.read(&group.url));
+                continue;
+            }
+
             let Ok(relay) = rules.read(&group.url) else { continue };
             if group.open && group.purpose == GroupPurpose::Notes {
                 for author in &group.authors {

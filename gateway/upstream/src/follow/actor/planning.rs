@@ -166,6 +166,8 @@ impl FollowActor {
             discovery: &self.discovery,
             fallback: &self.fallback,
             asked: &self.asked,
+            suggested: &self.suggested,
+            delivered: None,
             searched: &self.list_search.searched,
             prune_at: None,
         }
@@ -188,22 +190,25 @@ impl FollowActor {
             }
             self.visits.assign(relay, query, self.start.config.context, regrouped.has_new_authors);
         }
+        let is_asked = |relay: &RelayAddress| assignments.contains_key(relay);
+        self.unsaved.extend(self.suggested.add_listed(&self.author_lists, is_asked));
+
         // Until the first search for lists ends, some relays of the previous run are only missing for now.
         if !self.list_search.searched.is_empty() {
             let dropped = self.asked.extract_if(.., |relay, _| !assignments.contains_key(relay));
             self.unsaved.extend(dropped.map(|(relay, _)| relay));
         }
-        self.visits.retain(|relay| assignments.contains_key(relay), now);
+        self.visits.retain(is_asked, now);
         if !self.save_groups().await {
             // Nothing is requested that is not saved, and relays stay as they are.
-            self.schedule.changed(self.now() + SAVE_RETRY_DELAY);
             return;
         }
         self.update_open_relays();
         self.publish();
     }
 
-    async fn save_groups(&mut self) -> bool {
+    /// Returns whether all is saved. Otherwise the next plan tries again.
+    pub(super) async fn save_groups(&mut self) -> bool {
         if self.unsaved.is_empty() {
             return true;
         }
@@ -211,7 +216,9 @@ impl FollowActor {
         let groups = self.unsaved.iter().flat_map(|relay| {
             let is_open = self.plan.relays.contains_key(relay);
             let asked = self.asked.get(relay);
-            asked.map(|asked| asked.saved(relay.as_str(), is_open)).unwrap_or_default()
+            let groups =
+                asked.map(|asked| asked.saved(relay.as_str(), is_open)).unwrap_or_default();
+            groups.into_iter().chain(self.suggested.saved(relay))
         });
         let groups = groups.collect();
         let stream: Arc<str> = self.stream().into();
@@ -225,6 +232,7 @@ impl FollowActor {
                     stream = &*stream, %error,
                     "cannot save the authors of relays; relays stay unchanged until this works"
                 );
+                self.schedule.changed(self.now() + SAVE_RETRY_DELAY);
                 false
             }
         }

@@ -96,7 +96,7 @@ impl FollowActor {
         if !self.has_plan || !self.unsaved.is_empty() || self.healths.is_offline() {
             return;
         }
-        let last = if self.rounds.is_running() { Errand::Lookup } else { Errand::Answers };
+        let last = if self.rounds.is_running() { Errand::Lookup } else { Errand::Deletions };
         let due = self.visits.due(last, unix_now());
         self.share_last_connection(!due.is_empty() || !self.in_flight.is_empty());
         let room = self.max_visits();
@@ -163,7 +163,7 @@ impl FollowActor {
         let mut demand =
             RelayQuery { events_per_s: config.rates.down_events_per_s, ..RelayQuery::default() };
         match errand {
-            Errand::Notes => demand.wanted = all.wanted,
+            Errand::Notes | Errand::Deletions => demand.wanted = all.wanted,
             Errand::Answers => {
                 let notes = all.wanted.into_iter().filter(QueryPart::has_posts);
                 demand.answered = notes.chain(all.answered).collect();
@@ -171,7 +171,7 @@ impl FollowActor {
             Errand::Lookup => {}
         }
         let (_, demand) = watch::channel(demand);
-        let has_context = errand != Errand::Notes;
+        let has_context = matches!(errand, Errand::Lookup | Errand::Answers);
         let relay = (self.start.open)(&address.shared(), demand, self.trust(&address), has_context);
         relay.look_up(self.visits.start(&address, errand));
         let token = self.start.tasks.token().child_token();
@@ -214,7 +214,13 @@ impl FollowActor {
         };
         let Some(lookups) = &mut self.lookups else { return };
         // The store logs why it fails.
-        for (relay, wants) in lookups.attempt(&self.start, &around).await.unwrap_or_default() {
+        let wants = lookups.attempt(&self.start, &around).await.unwrap_or_default();
+
+        let new_relays = wants.keys().filter(|relay| !self.asked.contains_key(*relay));
+        self.unsaved.extend(self.suggested.add(new_relays));
+        self.save_groups().await;
+
+        for (relay, wants) in wants {
             match self.open.get(&relay) {
                 Some(open) => open.relay.look_up(wants),
                 None => self.visits.look_up(&relay, wants),

@@ -6,7 +6,9 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{IdSet, Role, Scope, StoreError, Viewer};
+use nostr_gateway_pipeline::{
+    IdSet, Role, Scope, StoreError, Viewer, upstream_store::AuthorsByRelay,
+};
 use nostr_gateway_protocol::{Filter, PublicKey};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::time::Instant;
@@ -72,13 +74,16 @@ impl FollowActor {
             return;
         }
         self.rounds.started_at = None;
+        let mut delivered = None;
         if is_daily || self.rounds.is_first() {
             self.rounds.daily_at = Some(now);
+            // The store logs why it fails.
+            delivered = self.start.store.authors_by_relay(self.stream().into()).await.ok();
         }
-        self.end_round(if is_daily { Some(now) } else { None }).await;
+        self.end_round(is_daily.then_some(now), delivered.as_ref()).await;
     }
 
-    async fn end_round(&mut self, prune_at: Option<u64>) {
+    async fn end_round(&mut self, prune_at: Option<u64>, delivered: Option<&AuthorsByRelay>) {
         if prune_at.is_some() {
             let asked = BTreeSet::from_iter(self.asked.keys().map(RelayAddress::as_str));
             self.follow.latest_posts.retain(|url| asked.contains(url), self.author_lists.authors());
@@ -90,7 +95,17 @@ impl FollowActor {
             self.rounds.not_found = not_found;
         }
         // Other relays may be the most used ones now.
-        self.apply(AssignmentInput { prune_at, ..self.assignment_input() }.assign()).await;
+        self.apply(AssignmentInput { prune_at, delivered, ..self.assignment_input() }.assign())
+            .await;
+
+        // A relay that has delivered a stored event is asked now, and one that a search waits for may still do so.
+        if delivered.is_some() {
+            let is_needed = |relay: &RelayAddress| {
+                self.asked.contains_key(relay) || self.visits.contains(relay)
+            };
+            self.unsaved.extend(self.suggested.retain(is_needed));
+            self.save_groups().await;
+        }
     }
 
     /// Compares what the relays of each author have had.

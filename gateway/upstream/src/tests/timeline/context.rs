@@ -15,7 +15,7 @@ use crate::tests::{
     scripted::{OnConnect, Script},
 };
 
-fn quote(author: &Keys, quoted: &Event, hint: &str) -> Event {
+pub fn quote(author: &Keys, quoted: &Event, hint: &str) -> Event {
     aged(author, 1, &[&["q", &quoted.id.to_hex(), hint, &quoted.pubkey.to_hex()]], 60)
 }
 

@@ -1,6 +1,7 @@
 //! Tests a timeline: where it reads, what it remembers, and what it never asks for.
 
 mod context;
+mod deletions;
 mod lists;
 mod network;
 mod pace;

@@ -3,7 +3,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
 };
 
 use nostr_gateway_pipeline::{follow_store::GroupPurpose, upstream_store::AuthorsByRelay};
@@ -152,10 +152,12 @@ impl AssignmentInput<'_> {
             !self.author_lists.is_banned(author)
                 && stored.as_ref().is_none_or(|stored| stored.contains(author))
         };
+        let wanted_at = |relay: &RelayAddress, query: &PlannedQuery| {
+            BTreeSet::from_iter(self.unread_authors(relay, query).into_iter().filter(is_wanted))
+        };
 
         for (relay, query) in all.iter_mut() {
-            query.deletions =
-                self.unread_authors(relay, query).into_iter().filter(is_wanted).collect();
+            query.deletions = wanted_at(relay, query);
         }
 
         // Until the first search for lists ends, some relays of the previous run are only missing for now.
@@ -163,13 +165,12 @@ impl AssignmentInput<'_> {
             return;
         }
         for relay in self.suggested.iter() {
-            if let Entry::Vacant(entry) = all.entry(relay.clone()) {
-                let mut query = PlannedQuery::default();
-                query.deletions =
-                    self.unread_authors(relay, &query).into_iter().filter(is_wanted).collect();
-                if !query.deletions.is_empty() {
-                    entry.insert(query);
-                }
+            if all.contains_key(relay) {
+                continue;
+            }
+            let deletions = wanted_at(relay, &PlannedQuery::default());
+            if !deletions.is_empty() {
+                all.insert(relay.clone(), PlannedQuery { deletions, ..PlannedQuery::default() });
             }
         }
     }

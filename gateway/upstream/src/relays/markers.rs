@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{Event, EventId, Filter, kinds};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Connection, Priority, RelayClientError,
+    Cause, Connection, Priority, RelayClientError,
     client::Document,
     limits::Limit,
     request::{Step, StoredRequest},
@@ -151,11 +151,15 @@ impl Connection {
             let mut request =
                 StoredRequest::send(self, vec![outside_of(filters)], priority).await?;
             let mut events = Vec::new();
-            while let Step::Event(event) = request.next().await? {
-                events.push(event);
+            loop {
+                match request.next().await? {
+                    Step::Event(event) => events.push(event),
+                    Step::Whole { .. } | Step::Failed(Cause::RateLimited(_)) => break,
+                    Step::Failed(_) => return Ok(None),
+                }
             }
 
-            // An empty answer may be cut.
+            // Otherwise the budget may have had no room.
             if !events.is_empty() {
                 events.retain(|event| !filters.iter().any(|filter| filter.matches(event)));
                 return Ok(events.into_iter().min_by_key(|event| event.json().len()));

@@ -14,7 +14,7 @@ use super::{
     author_lists::AuthorLists,
     is_index_relay,
     plan::{KnownRelayList, Plan, SubstitutionReason},
-    relay_address::RelayAddress,
+    relay_address::{AddressRules, RelayAddress},
     relay_authors::{PlannedQuery, RelayAuthors},
     suggested_relays::SuggestedRelays,
 };
@@ -37,6 +37,8 @@ pub(super) struct AssignmentInput<'a> {
     /// What each relay has been asked so far.
     pub asked: &'a BTreeMap<RelayAddress, RelayAuthors>,
     pub suggested: &'a SuggestedRelays,
+    /// Which of them may be contacted now.
+    pub rules: &'a AddressRules,
     /// Whose stored events each relay has delivered, if the store has just been read for that.
     pub delivered: Option<&'a AuthorsByRelay>,
     /// The authors whose relay list was searched for. That of others may still arrive.
@@ -165,7 +167,7 @@ impl AssignmentInput<'_> {
             return;
         }
         for relay in self.suggested.iter() {
-            if all.contains_key(relay) {
+            if all.contains_key(relay) || self.rules.read(relay.as_str()).is_err() {
                 continue;
             }
             let deletions = wanted_at(relay, &PlannedQuery::default());

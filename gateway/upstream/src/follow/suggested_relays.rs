@@ -23,17 +23,20 @@ impl SuggestedRelays {
         relays.into_iter().filter(|relay| self.0.insert((*relay).clone())).cloned().collect()
     }
 
-    /// Adds the relays that followed people list, or that a follow list names for them, as far as they are asked.
-    pub fn add_listed(
+    /// Adds the relays that followed people list, or that a follow list names for them, as far as they are asked. Removes
+    /// those that the user names now.
+    pub fn update(
         &mut self,
         lists: &AuthorLists,
         is_asked: impl Fn(&RelayAddress) -> bool,
+        named: &BTreeSet<&RelayAddress>,
     ) -> Vec<RelayAddress> {
-        let of_authors = lists.write_relays().chain(lists.read_relays());
-        let of_others = of_authors.filter(|(author, _)| !lists.roots().contains(author));
+        let listed = lists.write_relays().chain(lists.read_relays()).flat_map(|(_, relays)| relays);
         let hints = lists.without_usable_relays().filter_map(|author| lists.hint(author));
-        let listed = of_others.flat_map(|(_, relays)| relays).chain(hints);
-        self.add(listed.filter(|relay| is_asked(relay)))
+        let added =
+            self.add(listed.chain(hints).filter(|relay| is_asked(relay) && !named.contains(relay)));
+
+        [added, self.retain(|relay| !named.contains(relay))].concat()
     }
 
     pub fn retain(&mut self, is_needed: impl Fn(&RelayAddress) -> bool) -> Vec<RelayAddress> {

@@ -234,13 +234,12 @@ impl FollowActor {
         self.follow.latest_posts.restore(latest_posts);
         let rules = trusted_rules(&self.start);
         for group in groups {
-            // The rules for other people's relays may be stricter now.
+            let Ok(relay) = rules.read(&group.url) else { continue };
             if group.purpose == GroupPurpose::Suggested {
-                self.suggested.add(&self.start.rules.read(&group.url));
+                self.suggested.add([&relay]);
                 continue;
             }
 
-            let Ok(relay) = rules.read(&group.url) else { continue };
             if group.open && group.purpose == GroupPurpose::Notes {
                 for author in &group.authors {
                     self.plan.authors.entry(*author).or_default().homes.push(relay.clone());

@@ -167,6 +167,7 @@ impl FollowActor {
             fallback: &self.fallback,
             asked: &self.asked,
             suggested: &self.suggested,
+            rules: &self.start.rules,
             delivered: None,
             searched: &self.list_search.searched,
             prune_at: None,
@@ -191,7 +192,9 @@ impl FollowActor {
             self.visits.assign(relay, query, self.start.config.context, regrouped.has_new_authors);
         }
         let is_asked = |relay: &RelayAddress| assignments.contains_key(relay);
-        self.unsaved.extend(self.suggested.add_listed(&self.author_lists, is_asked));
+        let of_owners = self.author_lists.own_relays().filter(|_| self.start.config.local);
+        let named = self.discovery.iter().chain(&self.fallback).chain(of_owners).collect();
+        self.unsaved.extend(self.suggested.update(&self.author_lists, is_asked, &named));
 
         // Until the first search for lists ends, some relays of the previous run are only missing for now.
         if !self.list_search.searched.is_empty() {

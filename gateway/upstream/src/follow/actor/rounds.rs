@@ -98,10 +98,12 @@ impl FollowActor {
         self.apply(AssignmentInput { prune_at, delivered, ..self.assignment_input() }.assign())
             .await;
 
-        // A relay that has delivered a stored event is asked now, and one that a search waits for may still do so.
-        if delivered.is_some() {
+        // A relay that is asked now, or that a search waits for, may still deliver events.
+        if let Some(delivered) = delivered {
             let is_needed = |relay: &RelayAddress| {
-                self.asked.contains_key(relay) || self.visits.contains(relay)
+                delivered.contains_key(relay.as_str())
+                    || self.asked.contains_key(relay)
+                    || self.visits.contains(relay)
             };
             self.unsaved.extend(self.suggested.retain(is_needed));
             self.save_groups().await;

@@ -104,13 +104,14 @@ async fn a_relay_that_an_author_has_left_still_brings_the_deletions_of_notes_and
 async fn a_relay_that_the_user_has_named_and_removed_is_not_contacted_again() {
     let mut scene = Scene::new(Gateway::start().await);
     let [home, named, new] = [(); 3].map(|()| Relay::empty());
-    let ann = scene.friend(&[&home]);
+    let ann = scene.friend(&[&home, &named]);
     let notes = [note_at(&scene.own, &ann, DAY_S), note_at(&named, &scene.owner, DAY_S)];
     scene.stream["fallback"] = json!([named.url()]);
     scene.start().await;
     assert_eq!(scene.gateway.count_stored(&notes).await, 2);
 
     scene.index.publish(&aged(&scene.owner, 10_002, &[&["r", &new.url()]], 0));
+    scene.index.publish(&aged(&ann, 10_002, &[&["r", &home.url()]], 0));
     sleep(Duration::from_secs(HOUR_S)).await;
     scene.stream["fallback"] = json!([]);
     let connections = || scene.own.counts().connections + named.counts().connections;
@@ -118,4 +119,23 @@ async fn a_relay_that_the_user_has_named_and_removed_is_not_contacted_again() {
     scene.restart().await;
     return_after_a_month(&scene).await;
     assert_eq!(connections(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_former_relay_is_left_alone_only_while_its_address_is_not_allowed() {
+    let mut scene = Scene::new(Gateway::start().await);
+    let old = Relay::empty();
+    let former = scene.friend(&[&old]);
+    let note = [note_at(&old, &former, DAY_S)];
+    scene.start().await;
+    scene.follows.pop();
+    scene.own.publish(&scene.follow_list(0));
+    sleep(Duration::from_secs(300)).await;
+
+    old.store(&deletion(&former, &note[0]));
+    for is_allowed in [false, true] {
+        scene.stream["allow_private_relays"] = is_allowed.into();
+        scene.restart().await;
+        assert_eq!(scene.gateway.count_stored(&note).await, usize::from(!is_allowed));
+    }
 }

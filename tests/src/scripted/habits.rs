@@ -57,8 +57,11 @@ pub struct Habits {
     /// only a NOTICE. This is the score at the start.
     pub message_score: Option<f64>,
     /// noteguard's read budget, in bytes at once and each minute. An answer ends with a plain EOSE at the first
-    /// event that does not fit.
+    /// event that does not fit. A live event that does not fit is left out.
     pub read_budget: Option<u64>,
+    /// It judges so many events of an answer together, like those of one of strfry's time slices. A cut ends only that
+    /// batch.
+    pub batch_events: Option<usize>,
     /// Another device at the address has just read so much of it.
     pub read_by_others: u64,
     /// A REQ is closed while less than 512 bytes of it are left. The reason names the budget.

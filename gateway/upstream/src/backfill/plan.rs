@@ -7,7 +7,10 @@
 
 mod queries;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, HashMap, HashSet},
+};
 
 use nostr_gateway_pipeline::Span;
 use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey, kinds};
@@ -17,7 +20,7 @@ use super::{
     probes::{self, MAX_PARTS, MIN_CAP, contains, second},
     query::Reply,
 };
-use crate::relays::{Answer as RelayAnswer, Cause};
+use crate::relays::{Answer as RelayAnswer, Cause, MAX_EVIDENCE_BYTES};
 
 /// One of this many pages is sampled, starting with the first.
 const SAMPLE_INTERVAL: u64 = 32;
@@ -67,8 +70,27 @@ struct Answer {
     /// `created_at` of those in the span of the task, and of those among them that were not seen before.
     times: Vec<u64>,
     fresh: Vec<u64>,
+    /// The lengths of the events of `times`.
+    lengths: Vec<usize>,
     has_older: bool,
     has_newer: bool,
+}
+
+impl Answer {
+    /// Forgets the oldest events of a page that a read budget has cut, because they may have come after a gap. What a
+    /// cut leaves of the budget is too little for more.
+    fn drop_doubtful(&mut self) {
+        let mut events = Vec::from_iter(self.times.drain(..).zip(self.lengths.drain(..)));
+        events.sort_by_key(|(at, _)| Reverse(*at));
+
+        let mut dropped = 0;
+        while (dropped as f64) < MAX_EVIDENCE_BYTES
+            && let Some((_, length)) = events.pop()
+        {
+            dropped += length;
+        }
+        (self.times, self.lengths) = events.into_iter().unzip();
+    }
 }
 
 pub(super) struct Plan {
@@ -174,6 +196,7 @@ impl Plan {
             return false;
         }
         answer.times.push(at);
+        answer.lengths.push(event.json().len());
         let is_new = self.seen.insert(event.id, at).is_none();
         if is_new {
             answer.fresh.push(at);
@@ -189,7 +212,11 @@ impl Plan {
     /// Ends the query, and plans the next ones. Fails with what is wrong with the relay's answers.
     pub fn advance(&mut self, reply: &Reply) -> Result<(), BackfillError> {
         let Some(task) = self.tasks.pop() else { return Ok(()) };
-        let answer = std::mem::take(&mut self.answer);
+        let mut answer = std::mem::take(&mut self.answer);
+        if reply.answer == RelayAnswer::Partial(Cause::Cut) {
+            answer.drop_doubtful();
+        }
+
         let (is_whole, is_exhaustive) = match &reply.answer {
             RelayAnswer::Complete { is_exhaustive } => (true, *is_exhaustive),
             RelayAnswer::Partial(cause) if can_go_on(task, &answer, cause) => (false, false),
@@ -259,7 +286,7 @@ impl Plan {
     }
 
     fn after_page(&mut self, task: Task, expected: Option<usize>, answer: Answer, is_whole: bool) {
-        let Answer { ids, mut times, fresh, has_older, has_newer } = answer;
+        let Answer { ids, mut times, fresh, has_older, has_newer, .. } = answer;
         let (span, count) = (task.span, ids.len() as u64);
         if count >= MIN_CAP && !times.is_sorted_by(|a, b| a >= b) {
             (self.is_ordered, self.has_omitted) = (false, true);
@@ -426,7 +453,9 @@ impl Plan {
 fn can_go_on(task: Task, answer: &Answer, cause: &Cause) -> bool {
     match task.step {
         // The next page begins where this one has ended.
-        Step::Page { .. } => !answer.fresh.is_empty() && task.span.from < task.span.until,
+        Step::Page { .. } => {
+            !answer.fresh.is_empty() && !answer.times.is_empty() && task.span.from < task.span.until
+        }
         Step::Sample { .. } => cause.is_forbidden() || *cause == Cause::NoEose,
         // Probes have other shapes than the filter, and a relay may have a rule against one.
         Step::Check { .. } | Step::Recount { .. } | Step::Measure => cause.is_forbidden(),

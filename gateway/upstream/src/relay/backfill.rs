@@ -28,6 +28,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a lasting connection looks back: for such queries, and at the whole history if that is due.
 const LOOK_BACK_INTERVAL_S: u64 = 86_400;
+/// A live event that a read budget has withheld may be dated this long before the cut, or come this long after it.
+const CUT_MARGIN_S: u64 = 120;
 /// A read budget is learned from a cut answer, so this many in a row are no problem.
 pub(crate) const MAX_QUIET_CUTS: u32 = 3;
 /// A query for posts takes about this many times as long as one for lists or deletions.
@@ -65,6 +67,9 @@ struct BackfillRun<'r> {
     failure: Option<String>,
     poll_at: Instant,
     looked_back_at: u64,
+    /// The relay's count of cut answers, and when it was last compared, in Unix seconds.
+    cuts: u64,
+    cuts_compared_at: u64,
     is_busy: bool,
     /// Completion is logged once for each time that there was something to fetch.
     is_logged: bool,
@@ -104,6 +109,8 @@ impl UpstreamRelay {
             failure: None,
             poll_at: Instant::now() + POLL_INTERVAL,
             looked_back_at: unix_now(),
+            cuts: client.relay().cuts(),
+            cuts_compared_at: unix_now(),
             is_busy: false,
             is_logged: false,
             earlier: Some(HashMap::new()),
@@ -188,9 +195,10 @@ impl BackfillRun<'_> {
             }
 
             let has_lifted = self.lifted.has_changed().unwrap_or(false);
-            if is_daily || has_lifted || !unwatched.is_empty() {
+            let around_cuts = self.time_of_new_cuts();
+            if is_daily || has_lifted || !unwatched.is_empty() || around_cuts.is_some() {
                 self.lifted.mark_unchanged();
-                gaps.extend(self.plan_look_backs(wanted, &unwatched).await);
+                gaps.extend(self.plan_look_backs(wanted, &unwatched, around_cuts).await);
             }
             if has_lifted && let Some(context) = &self.relay.source.context {
                 context.read_journal(self.relay).await;
@@ -237,12 +245,27 @@ impl BackfillRun<'_> {
 
         // No test of a subscription finds a missed event that is dated before the others. A guest has another relay
         // for most authors, and a look-back that is behind needs the quota.
-        let mut renewed = self.signals.take_renewed();
-        renewed.retain(|part| !self.relay.backfill.is_look_back_postponed(*part));
-        if !self.backfill.client.is_guest() {
-            parts.extend(renewed);
+        let mut doubtful = self.signals.take_renewed();
+        if self.backfill.client.is_guest() {
+            doubtful.clear();
         }
+
+        // Nothing shows when another device has used up a read budget.
+        if self.backfill.client.relay().read_budget().is_some() {
+            doubtful.extend(self.demand.borrow().wanted.iter().map(|query| query.part));
+        }
+
+        doubtful.retain(|part| !self.relay.backfill.is_look_back_postponed(*part));
+        parts.extend(doubtful);
         parts.into_iter().map(|part| (part, since)).collect()
+    }
+
+    /// A read budget that has cut an answer since the last call has also withheld live events.
+    fn time_of_new_cuts(&mut self) -> Option<Span> {
+        let (now, cuts) = (unix_now(), self.backfill.client.relay().cuts());
+        let since = mem::replace(&mut self.cuts_compared_at, now);
+        let span = Span { from: since.saturating_sub(CUT_MARGIN_S), until: now + CUT_MARGIN_S };
+        (mem::replace(&mut self.cuts, cuts) != cuts).then_some(span)
     }
 
     /// Returns the queries that must look back. They are backfilled first, because NIP-77 may make it needless.
@@ -251,11 +274,12 @@ impl BackfillRun<'_> {
         &self,
         wanted: &[QueryPart],
         unwatched: &HashMap<QueryPartId, u64>,
+        around_cuts: Option<Span>,
     ) -> Vec<QueryPartId> {
         let mut parts = Vec::new();
         for query in wanted {
             let from = unwatched.get(&query.part).map(|at| at.saturating_sub(query.look_back_s()));
-            let span = from.map(|from| Span { from, until: unix_now() });
+            let span = from.map(|from| Span { from, until: unix_now() }).or(around_cuts);
             // The store logs why it fails.
             let _ = self.relay.backfill.plan_look_back(query, span).await;
             if self.relay.backfill.must_look_back(query.part) {

@@ -2,7 +2,7 @@
 //!
 //! So an answer counts only if the relay still sends events right after it. The answers to later requests often show
 //! that. Otherwise a probe asks for events that the relay is known to have, once for a whole [`Batch`] of answers.
-//! An answer that ends with its [marker](super::markers) needs neither.
+//! An answer that ends with its [marker](super::markers) needs neither, unless the gateway has read very much.
 
 use std::{sync::Arc, time::Duration};
 
@@ -252,8 +252,13 @@ impl Shared {
         sleep(if self.connection.uses_markers() { REPEAT_DELAY_AT_BUDGET } else { REPEAT_DELAY })
             .await;
         let is_old = |at: &u64| at.saturating_add(MAX_ARRIVAL_DELAY_S) < doubt.ended_at;
-        let times = self.ask(filters, doubt).await?;
-        Ok(times.and_then(|times| if times.iter().any(is_old) { Err(self.cut()) } else { Ok(()) }))
+        Ok(match self.ask(filters, doubt).await? {
+            Ok(times) if times.is_empty() => Ok(()),
+            Ok(times) if times.iter().any(is_old) => Err(self.cut()),
+            // The relay may be without fault, but the answers do not count.
+            Ok(_) => Err(Cause::Cut),
+            Err(cause) => Err(cause),
+        })
     }
 
     /// Sends a request, and returns the `created_at` of each of its events.

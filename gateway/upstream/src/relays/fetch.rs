@@ -66,7 +66,7 @@ pub struct Fetch<'c> {
     /// For the first of them.
     request: Option<StoredRequest<'c>>,
     max_filters: usize,
-    /// Its answers need evidence, and the relay has not refused a request with a marker.
+    /// The relay has not refused a request with a marker.
     may_use_markers: bool,
     /// How often the first of them was refused for the rate, and whether it was repeated for another cause.
     rate_limited: u32,
@@ -106,7 +106,6 @@ impl<'c> Fetch<'c> {
         priority: Priority,
         evidence: Evidence<'c>,
     ) -> Self {
-        let needs_evidence = !matches!(evidence, Evidence::Deferred { full: 0, .. });
         Self {
             connection,
             evidence,
@@ -114,7 +113,7 @@ impl<'c> Fetch<'c> {
             pending: filters.iter().flat_map(|filter| connection.fit(filter)).collect(),
             request: None,
             max_filters: MAX_FILTERS,
-            may_use_markers: needs_evidence,
+            may_use_markers: true,
             rate_limited: 0,
             is_repeated: false,
             narrowings: 0,
@@ -184,15 +183,15 @@ impl<'c> Fetch<'c> {
         let has_marker = marker.is_some();
         let verdict = match marker {
             _ if !is_short => Ok(()),
-            Some(_) if has_marker_come => {
-                self.connection.relay().meter.lock().record_evidence();
-                Ok(())
-            }
-            Some(marker) => {
+            Some(marker) if !has_marker_come => {
                 Box::pin(self.connection.explain_missing(marker)).await?;
                 Err(Cause::Cut)
             }
-            None => self.require_evidence(filters, events).await?,
+            Some(_) if !self.may_have_gap() => {
+                self.connection.relay().meter.lock().record_evidence();
+                Ok(())
+            }
+            _ => self.require_evidence(filters, events).await?,
         };
 
         // If the batch has no other answer in doubt, only this one is requested again, after the relay's pause.
@@ -260,6 +259,11 @@ impl<'c> Fetch<'c> {
         }
     }
 
+    /// strfry answers in parts, and a budget cuts each part by itself. So short events, and the marker, can follow a cut.
+    fn may_have_gap(&self) -> bool {
+        self.connection.uses_markers() && self.connection.relay().meter.lock().may_be_used_up()
+    }
+
     /// Leaves a short answer to the batch, unless it may well be cut. Then only this fetch fails, and not the batch.
     async fn require_evidence(
         &self,
@@ -269,9 +273,14 @@ impl<'c> Fetch<'c> {
         if let Some(cause) = self.batch().failure() {
             return Ok(Err(cause));
         }
-        if matches!(self.evidence, Evidence::Deferred { full, .. } if events >= full) {
+
+        // The caller asks for what follows, but not for a gap. An answer that ends at the relay's limit has none.
+        if let Evidence::Deferred { full, .. } = self.evidence
+            && (full == 0 || events == full || events > full && !self.may_have_gap())
+        {
             return Ok(Ok(()));
         }
+
         if !self.connection.relay().meter.lock().is_nearly_used_up() {
             self.batch().add(filters, events);
             return Ok(Ok(()));

@@ -1,8 +1,8 @@
 //! Makes an answer show that it is whole: the last filter of the request selects an event that the relay is known
 //! to have. That is a *marker*.
 //!
-//! A read budget ends an answer at the first event that does not fit, so the marker comes only after all others. A
-//! probe cannot show that, because the budget may still have room for its events.
+//! A read budget ends an answer at the first event that does not fit, and the marker is the last one. A
+//! probe would not show the cut, because the budget may still have room for its events.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ const MAX_MARKERS: usize = 4;
 const TTL: Duration = Duration::from_secs(900);
 /// After this time, even a budget that was used up has room for a marker.
 const REFILL_DELAY: Duration = Duration::from_secs(1);
-/// Profiles, reactions and relay lists: public relays have them, and they are short.
-const SEARCHED_KINDS: [u16; 3] = [0, 7, 10_002];
+/// Reactions and relay lists: public relays have them, and they are short.
+const SEARCHED_KINDS: [u16; 2] = [7, 10_002];
 const SEARCH_LIMIT: u64 = 2;
 
 /// The first short events that a relay has returned, each of another kind, and shortest first. Later pages are older,

@@ -65,6 +65,7 @@ pub use limits::RequestLimits;
 pub use losses::ENDS_CONNECTION;
 pub use ok_message::PublishRefusal;
 pub use pacing::Priority;
+pub(crate) use read_budget::MAX_EVIDENCE_BYTES;
 pub use refusal::{Cause, is_rate_limit};
 pub use remote::RemoteRelay;
 pub use send::{Delay, Outgoing, SendResult, Withholding};

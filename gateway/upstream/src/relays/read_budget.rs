@@ -13,7 +13,7 @@ use super::Priority;
 /// No relay is assumed to have a smaller budget, unless it says so.
 const MIN_BUDGET: f64 = 256.0 * 1_024.0;
 /// The usual longest event, and as much again for what a relay adds to its budget until a probe arrives.
-pub(super) const MAX_EVIDENCE_BYTES: f64 = 128.0 * 1_024.0;
+pub(crate) const MAX_EVIDENCE_BYTES: f64 = 128.0 * 1_024.0;
 /// Enough to notice that another device at this address has used up the budget.
 const SHARED_EVIDENCE_BYTES: f64 = 8.0 * 1_024.0;
 /// The gateway takes this share of the rate.
@@ -134,6 +134,11 @@ impl ReadMeter {
         self.update();
         let margin = |budget: f64| MAX_EVIDENCE_BYTES.min(budget / 8.0);
         self.budget.is_some_and(|budget| self.used.level > budget - margin(budget))
+    }
+
+    /// Whether the gateway alone has read enough to reach a known or an unknown budget.
+    pub fn may_be_used_up(&mut self) -> bool {
+        self.is_nearly_used_up() || self.budget.is_none() && self.recent >= MIN_BUDGET
     }
 
     /// For an answer that has just ended. A cut leaves room for shorter events, so one event is not always enough.

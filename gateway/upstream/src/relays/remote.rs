@@ -177,8 +177,13 @@ impl RemoteRelay {
     }
 
     /// Bytes are counted by address, so this limit is the same for all identities, too.
-    pub(super) fn read_budget(&self) -> Option<usize> {
+    pub fn read_budget(&self) -> Option<usize> {
         self.treatment("").lock().limits.get(Limit::ReadBytes)
+    }
+
+    /// How often the relay has cut an answer, on any connection.
+    pub fn cuts(&self) -> u64 {
+        self.meter.lock().cuts()
     }
 
     /// When the read budget allows a request.

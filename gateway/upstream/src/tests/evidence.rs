@@ -87,7 +87,7 @@ pub fn heavy_answers(notes: &[Event]) -> Vec<Event> {
 }
 
 /// Waits until the stream says that it is complete, and checks that it is. Returns the status of its relay.
-async fn truly_complete(gateway: &Gateway, wanted: &[Event], name: &str) -> Value {
+pub async fn truly_complete(gateway: &Gateway, wanted: &[Event], name: &str) -> Value {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         sleep(Duration::from_millis(200)).await;

@@ -21,6 +21,7 @@ mod paused_time;
 mod publish;
 mod quiet;
 mod quota;
+mod read_budget;
 mod real_relays;
 #[path = "../../../../tests/src/realistic_events.rs"]
 mod realistic_events;

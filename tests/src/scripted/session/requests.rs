@@ -150,17 +150,20 @@ impl Session {
     }
 
     /// Leaves out the events that the relay does not send now, without a word.
-    fn cut(&self, mut found: Vec<Arc<Stored>>, habits: &Habits) -> Vec<Arc<Stored>> {
+    fn cut(&self, found: Vec<Arc<Stored>>, habits: &Habits) -> Vec<Arc<Stored>> {
         let mut usage = self.shared.usage();
         let is_blank = usage.failures(habits).contains(&Failure::Blank);
-        let fits =
+        let mut fits =
             |stored: &&Arc<Stored>| !is_blank && usage.admit_bytes(habits, stored.json.len());
-        let count = found.iter().take_while(fits).count();
-        if count < found.len() {
-            self.shared.count_disturbance();
-            found.truncate(count);
+
+        let mut sent = Vec::new();
+        for batch in found.chunks(habits.batch_events.unwrap_or(usize::MAX)) {
+            sent.extend(batch.iter().take_while(&mut fits).cloned());
         }
-        found
+        if sent.len() < found.len() {
+            self.shared.count_disturbance();
+        }
+        sent
     }
 
     fn stalls(&self, found: &[Arc<Stored>], habits: &Habits) -> bool {
@@ -212,7 +215,10 @@ impl Session {
             .map(|(name, _)| name.clone())
             .collect();
         for name in names {
-            self.send_event(&name, &stored.json).await?;
+            let habits = self.shared.script().habits;
+            if self.shared.usage().admit_bytes(&habits, stored.json.len()) {
+                self.send_event(&name, &stored.json).await?;
+            }
         }
         Ok(())
     }

@@ -262,9 +262,11 @@ impl BackfillRun<'_> {
 
     /// A read budget that has cut an answer since the last call has also withheld live events.
     fn time_of_new_cuts(&mut self) -> Option<Span> {
-        let (now, cuts) = (unix_now(), self.backfill.client.relay().cuts());
+        let now = unix_now();
         let since = mem::replace(&mut self.cuts_compared_at, now);
         let span = Span { from: since.saturating_sub(CUT_MARGIN_S), until: now + CUT_MARGIN_S };
+
+        let cuts = self.backfill.client.relay().cuts();
         (mem::replace(&mut self.cuts, cuts) != cuts).then_some(span)
     }
 

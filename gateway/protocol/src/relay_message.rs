@@ -1,5 +1,5 @@
 //! Messages between this gateway as a client and other relays: parses theirs and formats requests (NIP-01,
-//! NIP-42, NIP-77).
+//! NIP-42, NIP-45, NIP-77).
 
 use std::borrow::Cow;
 
@@ -39,7 +39,7 @@ pub enum RelayMessage<'m> {
         subscription: Cow<'m, str>,
         reason: Cow<'m, str>,
     },
-    /// A verb that this client does not need, such as COUNT.
+    /// Any other verb. [`parse_count`] reads a COUNT.
     Other,
 }
 
@@ -89,6 +89,24 @@ pub fn parse(text: &str) -> Option<RelayMessage<'_>> {
     })
 }
 
+/// A relay's answer to a COUNT (NIP-45).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventCount {
+    pub subscription: String,
+    /// `None` if the relay has estimated it, or has stopped counting at a limit of its own.
+    pub exact: Option<u64>,
+}
+
+/// Parses a COUNT; `None` for any other message.
+pub fn parse_count(text: &str) -> Option<EventCount> {
+    let (verb, subscription, body): (String, String, serde_json::Value) =
+        serde_json::from_str(text).ok()?;
+    let events = body["count"].as_u64().filter(|_| verb == "COUNT")?;
+    let is_exact = body["limited"] != true && body["approximate"] != true;
+    Some(EventCount { subscription, exact: is_exact.then_some(events) })
+}
+
 /// Splits an EVENT message in its usual form into subscription and event, without scanning the event twice.
 fn plain_event(text: &str) -> Option<(&str, &str)> {
     let rest = text.strip_prefix("[\"EVENT\",\"")?;
@@ -107,7 +125,16 @@ fn has_finish_hint(hints: &RawValue) -> bool {
 
 /// `["REQ", subscription, filter, …]`.
 pub fn req(subscription: &str, filters: &[Filter]) -> String {
-    let mut text = format!("[\"REQ\",\"{subscription}\"");
+    with_filters("REQ", subscription, filters)
+}
+
+/// `["COUNT", subscription, filter, …]` (NIP-45).
+pub fn count(subscription: &str, filters: &[Filter]) -> String {
+    with_filters("COUNT", subscription, filters)
+}
+
+fn with_filters(verb: &str, subscription: &str, filters: &[Filter]) -> String {
+    let mut text = format!("[\"{verb}\",\"{subscription}\"");
     for filter in filters {
         text.push(',');
         text.push_str(&json(filter));
@@ -181,6 +208,27 @@ mod tests {
         for text in [format!("[\"EVENT\",\"a\",{json},1]"), "[\"EVENT\",\"a\",{}]".to_owned()] {
             let read = parse(&text);
             assert!(matches!(read, Some(RelayMessage::Event { event: Err(_), .. })), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_count_with_a_whole_number_is_read() {
+        for (body, exact) in [
+            (r#"{"count":7,"approximate":false}"#, Some(7)),
+            (r#"{"count":7,"approximate":true}"#, None),
+            (r#"{"count":7,"limited":true}"#, None),
+        ] {
+            let read = parse_count(&format!(r#"["COUNT","s",{body}]"#));
+            assert_eq!(read, Some(EventCount { subscription: "s".to_owned(), exact }), "{body}");
+        }
+        for none in [
+            r#"["COUNT","s",{"count":-1}]"#,
+            r#"["COUNT","s",{"count":"7"}]"#,
+            r#"["COUNT","s",{}]"#,
+            r#"["COUNT","s"]"#,
+            r#"["OTHER","s",{"count":7}]"#,
+        ] {
+            assert_eq!(parse_count(none), None, "{none}");
         }
     }
 

@@ -45,7 +45,7 @@ pub struct Counts {
     pub events_sent: u64,
     /// The text of these events.
     pub event_bytes_sent: u64,
-    /// Filters in all REQ messages.
+    /// Filters in all REQ and COUNT messages.
     pub filters: u64,
     /// How often a limit, an outage or a needless NOTICE of its habits has affected a client.
     pub disturbances: u64,
@@ -86,7 +86,7 @@ impl SharedCounts {
             let verb = message[0].as_str().unwrap_or("?");
             *counts.verbs.entry(verb.to_owned()).or_default() += 1;
             counts.max_message_len = counts.max_message_len.max(length);
-            if verb == "REQ" {
+            if matches!(verb, "REQ" | "COUNT") {
                 let elements = message.as_array().map_or(0, Vec::len);
                 counts.filters += elements.saturating_sub(2) as u64;
             }

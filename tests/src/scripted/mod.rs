@@ -34,7 +34,7 @@ use usage::Usage;
 
 pub use counts::Counts;
 pub use habits::{Failure, Habits, Outage, UNCLEAR_REFUSAL};
-pub use script::{Auth, Document, OnConnect, OnEvent, OnNeg, OnReq, Script};
+pub use script::{Auth, Document, OnConnect, OnCount, OnEvent, OnNeg, OnReq, Script};
 
 /// Live events that a connection may lag behind; beyond that it is closed.
 const MAX_LIVE_LAG: usize = 65_536;

@@ -17,6 +17,8 @@ const FAILED_WRITES: f64 = 0.1;
 const WITHOUT_LIST: f64 = 0.04;
 /// Of the relays that work: those that are strfry, which counts no filters.
 const STRFRY: f64 = 0.5;
+/// Of these: those that offer NIP-45.
+const WITH_COUNT: f64 = 0.75;
 const NOTES_PER_AUTHOR: usize = 10;
 /// Each kind of relay, and its share of the entries in relay lists.
 const SHARES: [(RelayKind, f64); 5] = [
@@ -238,6 +240,7 @@ fn script(kind: RelayKind, random: &mut Random) -> Script {
         RelayKind::Offline if chance < 0.5 => script.connect = OnConnect::HangUp,
         RelayKind::Offline => script.connect = OnConnect::Silent,
         RelayKind::Restricted => script.req = OnReq::Closed("restricted: members only".to_owned()),
+        _ if chance < STRFRY * WITH_COUNT => script = Script::counting_strfry(),
         _ if chance < STRFRY => script.document = Document::Json(json!({"software": "strfry"})),
         _ => {}
     }

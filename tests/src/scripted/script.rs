@@ -12,6 +12,7 @@ pub struct Script {
     pub document: Document,
     pub connect: OnConnect,
     pub req: OnReq,
+    pub count: OnCount,
     pub neg: OnNeg,
     pub event: OnEvent,
     /// What requires authentication (NIP-42).
@@ -29,6 +30,7 @@ impl Default for Script {
             document: Document::Json(json!({"name": "scripted", "supported_nips": [1, 11]})),
             connect: OnConnect::Open,
             req: OnReq::Serve,
+            count: OnCount::Notice("error: unknown message"),
             neg: OnNeg::Notice("unknown message".to_owned()),
             event: OnEvent::Store,
             auth: Auth::default(),
@@ -43,6 +45,16 @@ impl Script {
     /// Announces NIP-77 and supports it.
     pub fn with_negentropy() -> Self {
         Self { document: claiming_negentropy(), neg: OnNeg::Serve, ..Self::default() }
+    }
+
+    /// A strfry that announces NIP-45 and supports it, without NIP-77.
+    pub fn counting_strfry() -> Self {
+        let document = Document::Json(json!({
+            "software": "git+https://github.com/hoytech/strfry.git",
+            "supported_nips": [1, 11, 45],
+            "limitation": {"max_limit": 500},
+        }));
+        Self { document, count: OnCount::Serve, ..Self::default() }
     }
 
     /// Announces NIP-77 and answers as given.
@@ -127,6 +139,16 @@ pub enum OnReq {
     Oversize(usize),
     /// This text.
     Garbage(String),
+}
+
+/// The answer to a COUNT (NIP-45).
+#[derive(Clone, Copy, Debug)]
+pub enum OnCount {
+    /// As by strfry: each `limit` applies, and hidden events count.
+    Serve,
+    Silence,
+    Closed(&'static str),
+    Notice(&'static str),
 }
 
 /// The answer to a NEG-OPEN (NIP-77).

@@ -1,5 +1,6 @@
 //! One websocket connection to a scripted relay.
 
+mod count;
 mod reconciliation;
 mod requests;
 mod writes;
@@ -121,6 +122,7 @@ impl Session {
         let name = message[1].as_str().unwrap_or_default().to_owned();
         match message[0].as_str() {
             Some("REQ") => self.req(name, &message, script).await,
+            Some("COUNT") => self.count(&name, &message, script).await,
             Some("CLOSE") => {
                 self.subscriptions.remove(&name);
                 self.endless.remove(&name);

@@ -195,7 +195,8 @@ impl BackfillRun<'_> {
             }
 
             let has_lifted = self.lifted.has_changed().unwrap_or(false);
-            let around_cuts = self.time_of_new_cuts();
+            let cuts = [self.time_of_new_cuts(), self.signals.take_withheld()];
+            let around_cuts = cuts.into_iter().flatten().reduce(Span::including);
             if is_daily || has_lifted || !unwatched.is_empty() || around_cuts.is_some() {
                 self.lifted.mark_unchanged();
                 gaps.extend(self.plan_look_backs(wanted, &unwatched, around_cuts).await);

@@ -7,6 +7,7 @@
 mod progress;
 mod quiet;
 mod refusals;
+mod tally;
 
 use std::{collections::HashSet, future::poll_fn, task::Poll, time::Duration};
 
@@ -32,6 +33,7 @@ use crate::{
 };
 use quiet::{Signs, Test};
 use refusals::{Refusal, describe};
+use tally::{Counted, Tally};
 
 /// Subscriptions, unless the connection has room for fewer.
 const SUBSCRIPTIONS: usize = 6;
@@ -57,6 +59,7 @@ struct Open {
     /// EOSE was received.
     is_live: bool,
     signs: Signs,
+    tally: Tally,
 }
 
 #[allow(
@@ -67,6 +70,7 @@ enum LiveEvent {
     Reply(usize, Option<Reply>),
     Diagnosed(Refusal, Result<Diagnosis, RelayClientError>),
     Tested(Test),
+    Counted(Counted),
     /// The queries have changed, or the limits of the relay.
     Demand,
     /// The sole subscription is needed for the backfill.
@@ -98,7 +102,7 @@ struct LiveSubscriptions<'a> {
     renewals: u32,
     /// Runs beside the reading of the other subscriptions, whose events would otherwise block its answers.
     diagnosis: Option<BoxFuture<'a, LiveEvent>>,
-    /// That of a quiet subscription, which runs in the same way.
+    /// That of a quiet subscription, or the count of a busy one, which runs in the same way.
     test: Option<BoxFuture<'a, LiveEvent>>,
     tests: u32,
     /// Tests that have found a subscription lost since the last live event.
@@ -188,6 +192,7 @@ impl LiveSubscriptions<'_> {
                         self.diagnosed(refusal, diagnosis.unwrap_or(Diagnosis::Unknown));
                     }
                     LiveEvent::Tested(test) => self.tested(test).await,
+                    LiveEvent::Counted(counted) => self.counted(counted),
                     // A learned limit may have ended.
                     LiveEvent::Clock
                         if self.limits != self.client.limits() && self.may_subscribe() =>
@@ -219,7 +224,8 @@ impl LiveSubscriptions<'_> {
         let answer = unanswered.filter_map(|open| open.subscription.answer_deadline()).min();
         let renewal = self.open.iter().filter_map(|open| self.renewal_time(open)).min();
         let test = self.open.iter().filter_map(|open| self.test_time(open)).min();
-        let deadline = [answer, renewal, test, self.again].into_iter().flatten().min();
+        let count = self.open.iter().filter_map(|open| self.count_time(open)).min();
+        let deadline = [answer, renewal, test, count, self.again].into_iter().flatten().min();
         let deadline = deadline.map_or(self.checkpoint, |at| at.min(self.checkpoint));
         let is_shared = has_sole_subscription(self.client) && !self.open.is_empty();
         let signals = self.signals;
@@ -264,6 +270,7 @@ impl LiveSubscriptions<'_> {
             Reply::Event(event) => {
                 self.relay.status_tracker.record_event();
                 self.open[at].signs.record_event(&event);
+                self.add_to_tally(at, &event);
                 if self.open[at].is_live {
                     self.end_losses();
                 }
@@ -411,6 +418,7 @@ impl LiveSubscriptions<'_> {
                 is_silent: false,
                 is_live: false,
                 signs: Signs::new(since),
+                tally: Tally::after(since),
             };
             self.open.push(open);
         }
@@ -437,12 +445,20 @@ impl LiveSubscriptions<'_> {
         }
         self.renew_unfinished(now);
         self.start_due_test(now);
+        self.start_due_count(now);
         if self.checkpoint <= Instant::now() {
             self.checkpoint = Instant::now() + CHECKPOINT_INTERVAL;
             self.pending.ended(self.mark, Some(Span { from: 0, until: self.caught_up_at }));
             self.mark = self.pending.open();
         }
     }
+}
+
+/// Restricts a filter to a span; `None` if it selects nothing in it.
+fn within(filter: &Filter, span: Span) -> Option<Filter> {
+    let since = span.from.max(filter.since.unwrap_or(0));
+    let until = span.until.min(filter.until.unwrap_or(u64::MAX));
+    (since <= until).then(|| Filter { since: Some(since), until: Some(until), ..filter.clone() })
 }
 
 /// Groups filters into subscriptions. Broad ones stay among themselves, if that takes no more than `max`

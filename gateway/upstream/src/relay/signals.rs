@@ -5,7 +5,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use nostr_gateway_pipeline::upstream_store::QueryPartId;
+use nostr_gateway_pipeline::{Span, upstream_store::QueryPartId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -24,6 +24,8 @@ pub(super) struct Signals {
     lost: Mutex<HashMap<QueryPartId, u64>>,
     /// Queries whose subscription was quiet, and was replaced.
     renewed: Mutex<HashSet<QueryPartId>>,
+    /// The time in which the relay has withheld live events.
+    withheld: Mutex<Option<Span>>,
 }
 
 impl Signals {
@@ -90,6 +92,17 @@ impl Signals {
 
     pub fn take_renewed(&self) -> HashSet<QueryPartId> {
         std::mem::take(&mut *self.renewed.lock())
+    }
+
+    /// Reports that the relay has not sent all live events that were created in this time.
+    pub fn withheld(&self, span: Span) {
+        let mut withheld = self.withheld.lock();
+        *withheld = Some(withheld.map_or(span, |earlier| earlier.including(span)));
+        self.gap.notify_one();
+    }
+
+    pub fn take_withheld(&self) -> Option<Span> {
+        self.withheld.lock().take()
     }
 
     pub fn take_gaps(&self) -> HashSet<QueryPartId> {

@@ -327,7 +327,7 @@ impl Connection {
         }
     }
 
-    fn own_client(&self) -> Option<&super::client::RelayClient> {
+    pub(super) fn own_client(&self) -> Option<&super::client::RelayClient> {
         match &self.link().client {
             Client::Own(client) => Some(client),
             Client::Pooled(_) => None,

@@ -3,6 +3,7 @@
 //! So an answer counts only if the relay still sends events right after it. The answers to later requests often show
 //! that. Otherwise a probe asks for events that the relay is known to have, once for a whole [`Batch`] of answers.
 //! An answer that ends with its [marker](super::markers) needs neither, unless the gateway has read very much.
+//! Nor does one with as many events as the relay has [counted](super::counts).
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +31,7 @@ const REPEAT_DELAY_AT_BUDGET: Duration = Duration::from_secs(5);
 /// That request has the first filter of so many requests.
 const MAX_REPEATED: usize = 4;
 /// An event that was created this shortly before an answer may have reached the relay after it, in seconds.
-const MAX_ARRIVAL_DELAY_S: u64 = 60;
+pub(super) const MAX_ARRIVAL_DELAY_S: u64 = 60;
 
 /// Whether the answers are whole, or why that is in doubt.
 pub type Verdict = Result<(), Cause>;

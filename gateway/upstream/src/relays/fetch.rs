@@ -3,12 +3,13 @@
 use std::{collections::VecDeque, time::Duration};
 
 use nostr_gateway_protocol::{Event, Filter};
+use nostr_gateway_sys::clock::unix_now;
 use tokio::time::sleep;
 
 use super::{
-    Batch, Cause, Connection, Diagnosis, Priority, RelayClientError, RequestLimits,
+    Batch, Cause, Connection, Count, Diagnosis, Priority, RelayClientError, RequestLimits,
     diagnosis::RefusedRequest,
-    evidence::Verdict,
+    evidence::{MAX_ARRIVAL_DELAY_S, Verdict},
     filter_lists::List,
     request::{MAX_RATE_LIMITED, Step, StoredRequest},
 };
@@ -32,7 +33,8 @@ const SMALL_LIST: usize = 10;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// Each filter was answered up to its EOSE, apart from single [values](Connection::refused_values) that the
-    /// relay refuses. It may still have applied a limit, unless it says that the answer is exhaustive (NIP-67).
+    /// relay refuses. It may still have applied a limit, unless its count or its hint (NIP-67) shows that the
+    /// answer is exhaustive.
     /// In a [`Batch`], this holds only once that is confirmed.
     Complete { is_exhaustive: bool },
     /// Events may be missing.
@@ -65,6 +67,11 @@ pub struct Fetch<'c> {
     pending: VecDeque<Filter>,
     /// For the first of them.
     request: Option<StoredRequest<'c>>,
+    /// What the relay has counted right before that request.
+    count: Count,
+    /// Events that were created before this time were part of that count, and so many of them have come.
+    counted_before: u64,
+    counted_events: u64,
     max_filters: usize,
     /// The relay has not refused a request with a marker.
     may_use_markers: bool,
@@ -112,6 +119,9 @@ impl<'c> Fetch<'c> {
             priority,
             pending: filters.iter().flat_map(|filter| connection.fit(filter)).collect(),
             request: None,
+            count: Count::Unknown,
+            counted_before: 0,
+            counted_events: 0,
             max_filters: MAX_FILTERS,
             may_use_markers: true,
             rate_limited: 0,
@@ -140,13 +150,14 @@ impl<'c> Fetch<'c> {
                 if self.pending.is_empty() && self.finish().await? {
                     return Ok(Fetched::End(self.answer()));
                 }
-                self.request = Some(self.send_next().await?);
+                self.begin_request().await?;
                 continue;
             };
 
             match request.next().await? {
                 Step::Event(event) => {
                     self.has_events = true;
+                    self.counted_events += u64::from(event.created_at < self.counted_before);
                     return Ok(Fetched::Event(event));
                 }
                 // Boxed, because it is large and rare.
@@ -156,20 +167,72 @@ impl<'c> Fetch<'c> {
         }
     }
 
-    async fn send_next(&self) -> Result<StoredRequest<'c>, RelayClientError> {
+    /// Requests the first pending filters, unless the relay counts no event for them.
+    async fn begin_request(&mut self) -> Result<(), RelayClientError> {
         let filters = self.next_filters();
-        let marker = if self.may_use_markers {
+        self.counted_before = unix_now().saturating_sub(MAX_ARRIVAL_DELAY_S);
+        self.counted_events = 0;
+        self.count = self.connection.count_answer(&filters, self.priority).await?;
+        if self.count == Count::Events(0) {
+            self.record_whole(filters.len(), true);
+            return Ok(());
+        }
+
+        // An event that arrives after the count can make up for a withheld one.
+        let is_past = |filter: &Filter| filter.until.is_some_and(|at| at < self.counted_before);
+        let is_count_enough = matches!(self.count, Count::Events(_)) && filters.iter().all(is_past);
+        let marker = if self.may_use_markers && !is_count_enough {
             self.connection.marker_for(&filters, self.priority).await?
         } else {
             None
         };
-        StoredRequest::send_with_marker(self.connection, filters, marker, self.priority).await
+
+        let sending =
+            StoredRequest::send_with_marker(self.connection, filters, marker, self.priority);
+        self.request = Some(sending.await?);
+        Ok(())
     }
 
     /// Goes on after an EOSE.
     async fn end_request(&mut self, is_exhaustive: bool) -> Result<(), RelayClientError> {
-        let Some(mut request) = self.request.take() else { return Ok(()) };
+        let Some(request) = self.request.take() else { return Ok(()) };
         self.mismatched += request.subscription.mismatched();
+
+        // The count came first, so an event that has arrived since cannot make a whole answer look cut.
+        let sent = request.max_sent_events();
+        match self.count {
+            Count::Events(counted) if sent < counted => {
+                self.connection.record_shortfall(request.filters(), counted - sent);
+
+                // Without counts, the same request gets other evidence.
+                if self.connection.offers_counts() {
+                    self.repeat_or_give_up(request.events);
+                }
+            }
+            Count::Events(counted) if self.counted_events >= counted => {
+                self.connection.relay().meter.lock().record_evidence();
+                self.record_whole(request.filters().len(), sent < request.lowest_limit());
+            }
+            count => {
+                // The relay has answered the same filters, so it objects to counting.
+                if count == Count::Refused {
+                    self.connection.pause_counts();
+                }
+                return self.end_uncounted_request(request, is_exhaustive).await;
+            }
+        }
+
+        drop(request);
+        self.connection.relay().save_limits().await;
+        Ok(())
+    }
+
+    /// Goes on after an answer that no count shows to be whole or cut.
+    async fn end_uncounted_request(
+        &mut self,
+        mut request: StoredRequest<'c>,
+        is_exhaustive: bool,
+    ) -> Result<(), RelayClientError> {
         let filters = request.filters().to_vec();
         let mut unmatched = request.subscription.take_unmatched();
         unmatched.retain(|filter| filters.contains(filter));
@@ -194,24 +257,33 @@ impl<'c> Fetch<'c> {
             _ => self.require_evidence(filters, events).await?,
         };
 
-        // If the batch has no other answer in doubt, only this one is requested again, after the relay's pause.
-        let may_repeat = has_marker
-            && events < MIN_USEFUL_EVENTS
-            && self.restarts < MAX_RESTARTS
-            && self.batch().failure().is_none();
-        if verdict == Err(Cause::Cut) && may_repeat {
-            self.restarts += 1;
+        if verdict == Err(Cause::Cut) && has_marker {
+            self.repeat_or_give_up(events);
         } else if let Err(cause) = verdict {
             self.give_up(cause);
         } else if self.connection.find_silent_limit(&unmatched, self.priority).await? {
             self.fit_again();
         } else {
             self.connection.relay().save_limits().await;
-            self.is_exhaustive = is_exhaustive && self.answered_requests == 0;
-            self.answered_requests += 1;
-            self.advance(count);
+            self.record_whole(count, is_exhaustive);
         }
         Ok(())
+    }
+
+    /// After an answer that is known to be cut. If the batch has no other answer in doubt, only this one is requested
+    /// again, after the relay's pause.
+    fn repeat_or_give_up(&mut self, events: u64) {
+        let may_repeat = events < MIN_USEFUL_EVENTS
+            && self.restarts < MAX_RESTARTS
+            && self.batch().failure().is_none();
+        if may_repeat { self.restarts += 1 } else { self.give_up(Cause::Cut) }
+    }
+
+    /// Goes on after a whole answer to so many filters.
+    fn record_whole(&mut self, filters: usize, is_exhaustive: bool) {
+        self.is_exhaustive = is_exhaustive && self.answered_requests == 0;
+        self.answered_requests += 1;
+        self.advance(filters);
     }
 
     async fn end_failed_request(&mut self, cause: Cause) -> Result<(), RelayClientError> {

@@ -107,8 +107,7 @@ impl Connection {
     /// Read budgets are known of strfry, which answers filters in their order. Other programs count each filter.
     pub(super) fn uses_markers(&self) -> bool {
         let announced = self.announced();
-        let may_be_strfry = announced.document != Document::Read
-            || announced.software.as_ref().is_some_and(|software| software.contains("strfry"));
+        let may_be_strfry = announced.document != Document::Read || announced.is_strfry();
         may_be_strfry || self.relay().meter.lock().has_budget()
     }
 

@@ -6,6 +6,7 @@
 //! | [`RemoteRelay::connect`] | backoff, sharing of connections, and turns if there are too few | `connect.rs` |
 //! | [`Connection::fetch`] | only a whole answer is [`Answer::Complete`] | `fetch.rs` |
 //! | [`Connection::batch`] | a short answer is whole only if the relay still sends events after it | `evidence.rs` |
+//! | [`Connection::count`] | an answer with fewer events than the relay has counted is cut | `counts.rs` |
 //! | [`Connection::subscribe`] | a NOTICE may be a refusal | `subscription.rs` |
 //! | [`Connection::diagnose`] | a refusal may show a limit, which all later requests keep | `diagnosis.rs` |
 //! | [`Connection::send`] | the last checks of an event, and what its OK means | `send.rs` |
@@ -20,6 +21,7 @@ mod backoff;
 mod client;
 mod connect;
 mod connection;
+mod counts;
 mod diagnosis;
 mod evidence;
 mod fetch;
@@ -58,6 +60,7 @@ pub use client::{
 };
 pub use connect::Unavailable;
 pub use connection::Connection;
+pub use counts::{Count, is_countable};
 pub use diagnosis::Diagnosis;
 pub use evidence::Batch;
 pub use fetch::{Answer, Fetch, Fetched};

@@ -22,6 +22,7 @@ use super::{
     Access, Priority, Reached, Services,
     client::NoticeKind,
     connect::Connections,
+    counts::CountFaults,
     known_events::KnownEvents,
     limits::{LIMIT_TTL, LearnedLimits, Limit},
     losses::LostEvents,
@@ -75,6 +76,7 @@ pub(super) struct Treatment {
     pub trusted_lengths: TrustedLengths,
     pub refused_sends: RefusedSends,
     pub known_events: Arc<Mutex<KnownEvents>>,
+    pub count_faults: CountFaults,
     /// Bounds the requests that look for limits.
     pub probes: Pacer,
 }
@@ -165,6 +167,7 @@ impl RemoteRelay {
                 trusted_lengths: TrustedLengths::default(),
                 refused_sends: RefusedSends::new(),
                 known_events: Arc::default(),
+                count_faults: CountFaults::default(),
                 probes: Pacer::new(per_second, burst, Instant::now()),
             }))
         };

@@ -36,6 +36,8 @@ pub(super) struct StoredRequest<'c> {
     pub has_marker_come: bool,
     /// Without the marker.
     pub events: u64,
+    /// The connection's invalid messages before it.
+    earlier_malformed: u64,
     /// The limits of its filters together.
     limit: u64,
     max_events: u64,
@@ -102,6 +104,7 @@ impl<'c> StoredRequest<'c> {
         }
 
         filters.extend(marker.as_ref().map(|marker| marker.filter.clone()));
+        let earlier_malformed = connection.stats().malformed;
         let mut subscription = connection.subscribe_now(filters).await?;
         subscription.is_probe = priority == Priority::Probe;
         Ok(Self {
@@ -112,6 +115,7 @@ impl<'c> StoredRequest<'c> {
             marker,
             has_marker_come: false,
             events: 0,
+            earlier_malformed,
             limit,
             max_events: limit.saturating_mul(2).saturating_add(100),
             ids,
@@ -167,6 +171,18 @@ impl<'c> StoredRequest<'c> {
             Some(Reply::Refused(cause)) => Ok(Step::Failed(cause)),
             None => Err(self.connection.closed().await),
         }
+    }
+
+    /// The most events that the relay may have sent: some may have been too long or invalid, or have not matched.
+    pub fn max_sent_events(&self) -> u64 {
+        let malformed = self.connection.stats().malformed - self.earlier_malformed;
+        self.events + self.subscription.mismatched() + malformed
+    }
+
+    /// The lowest `limit` that applies to any of its filters.
+    pub fn lowest_limit(&self) -> u64 {
+        let limits = self.filters().iter().filter_map(|filter| filter.limit);
+        limits.chain(self.connection.limits().events).min().unwrap_or(u64::MAX)
     }
 
     /// Whether the relay has sent all that was asked for.

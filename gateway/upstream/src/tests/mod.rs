@@ -7,6 +7,7 @@
 
 mod backfill;
 mod context;
+mod counts;
 mod deletions;
 mod evidence;
 mod follow;

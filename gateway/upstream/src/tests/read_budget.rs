@@ -19,7 +19,7 @@ fn like_damus() -> Script {
 }
 
 /// Newest first, with texts of these lengths.
-fn notes_of(lengths: impl Iterator<Item = usize>) -> Vec<Event> {
+pub fn notes_of(lengths: impl Iterator<Item = usize>) -> Vec<Event> {
     let author = Keys::generate();
     let note = |(n, length): (usize, usize)| {
         events::event(&author, 1, &"x".repeat(length), &[], events::now() - 7_200 - n as u64 * 600)

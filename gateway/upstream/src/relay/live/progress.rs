@@ -35,10 +35,8 @@ impl LiveSubscriptions<'_> {
         for Span { until, .. } in self.pending.complete() {
             let live = self.open.iter().filter(|open| open.is_live && !open.signs.is_ignored);
             let live = live.map(|open| {
-                (
-                    &open.filters[..],
-                    Span { from: open.since, until: until.min(open.signs.works_until) },
-                )
+                let until = until.min(open.signs.works_until).min(open.tally.complete_until());
+                (&open.filters[..], Span { from: open.since, until })
             });
             for (part, span) in all_live(&self.wanted, live) {
                 // The next checkpoint covers the same time.

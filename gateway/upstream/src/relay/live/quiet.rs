@@ -8,7 +8,7 @@ use nostr_gateway_protocol::{Event, Filter};
 use nostr_gateway_sys::{backoff::doubled, clock::unix_now};
 use tokio::time::Instant;
 
-use super::{LiveEvent, LiveSubscriptions, OVERLAP, Open};
+use super::{LiveEvent, LiveSubscriptions, OVERLAP, Open, within};
 use crate::{
     backfill::PUBLIC_KINDS,
     relay::{UpstreamRelay, backfill::has_sole_subscription},
@@ -261,13 +261,8 @@ impl Tester<'_> {
     }
 
     fn within(&self, span: Span, limit: u64) -> Vec<Filter> {
-        let bounded = |filter: &Filter| {
-            let since = span.from.max(filter.since.unwrap_or(0));
-            let until = span.until.min(filter.until.unwrap_or(u64::MAX));
-            let bounds = Filter { since: Some(since), until: Some(until), ..filter.clone() };
-            (since <= until).then_some(Filter { limit: Some(limit), ..bounds })
-        };
-        self.filters.iter().filter_map(bounded).collect()
+        let bounded = self.filters.iter().filter_map(|filter| within(filter, span));
+        bounded.map(|filter| Filter { limit: Some(limit), ..filter }).collect()
     }
 
     /// Filters that are not broad, for events that the broad ones should return.

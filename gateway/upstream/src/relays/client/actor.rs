@@ -29,7 +29,8 @@ use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes, error::ProtocolE
 use url::Url;
 
 use super::{
-    Ack, Item, Notice, NoticeReader, RelayClientError, RelayClientOptions, Shared, Timeouts,
+    Ack, CountAnswer, Item, Notice, NoticeReader, RelayClientError, RelayClientOptions, Shared,
+    Timeouts,
     auth::{Auth, ResendTarget},
     connect::Socket,
     request::Queued,
@@ -60,7 +61,7 @@ pub(super) enum Command {
     Publish { event: Arc<Event>, reply: oneshot::Sender<Ack> },
 }
 
-/// A subscription or reconciliation to open.
+/// A subscription, count or reconciliation to open.
 pub(super) struct OpenRequest {
     pub key: u64,
     pub text: Utf8Bytes,
@@ -69,6 +70,7 @@ pub(super) struct OpenRequest {
 
 pub(super) enum Kind {
     Request { filters: Arc<[Filter]>, queue: mpsc::Sender<Queued>, dropped: Arc<AtomicU64> },
+    Count { answer: oneshot::Sender<CountAnswer> },
     Negentropy { answer: mpsc::Sender<NegAnswer> },
 }
 
@@ -303,7 +305,7 @@ impl ClientActor {
             let id = subscription_id(key);
             match open.opening.kind {
                 Kind::Request { .. } if open.answered => self.close_subscription(key)?,
-                Kind::Request { .. } => {
+                Kind::Request { .. } | Kind::Count { .. } => {
                     self.queue_message(Message::text(relay_message::close(&id)))?
                 }
                 Kind::Negentropy { .. } => {

@@ -14,6 +14,7 @@
 mod actor;
 mod auth;
 mod connect;
+mod count;
 mod counting_stream;
 mod error;
 #[cfg(any(test, fuzz_checks))]
@@ -54,6 +55,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use auth::AUTH_DISABLED;
 pub use connect::{Dialed, check_websocket};
+pub use count::CountAnswer;
 pub use error::{NegError, RelayClientError};
 pub use negentropy::NegSession;
 pub use nip11::{Document, RemoteLimits, read as read_document};

@@ -31,8 +31,16 @@ pub struct RemoteLimits {
     pub min_pow: u32,
     /// The relay announces NIP-77.
     pub negentropy: bool,
+    /// The relay announces NIP-45.
+    pub count: bool,
     /// The relay announces NIP-40.
     pub expiration: bool,
+}
+
+impl RemoteLimits {
+    pub fn is_strfry(&self) -> bool {
+        self.software.as_ref().is_some_and(|software| software.contains("strfry"))
+    }
 }
 
 /// Whether there is a NIP-11 document.
@@ -83,6 +91,7 @@ pub(super) fn parse(body: &[u8]) -> RemoteLimits {
         min_pow: u32::try_from(number("min_pow_difficulty", 0).unwrap_or(0).min(MAX_POW))
             .unwrap_or(0),
         negentropy: nips.is_some_and(|nips| nips.iter().any(|nip| nip.as_u64() == Some(77))),
+        count: nips.is_some_and(|nips| nips.iter().any(|nip| *nip == 45)),
         expiration: nips.is_some_and(|nips| nips.iter().any(|nip| *nip == 40 || *nip == "40")),
     }
 }

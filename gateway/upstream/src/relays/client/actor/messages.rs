@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::{ClientActor, Kind, NegAnswer, Open, Step};
 use crate::relays::client::{
-    Ack, Item, Notice, NoticeKind, RelayClientError,
+    Ack, CountAnswer, Item, Notice, NoticeKind, RelayClientError,
     auth::{PendingResend, ResendTarget},
     key_of,
     sanitize::sanitize,
@@ -51,7 +51,10 @@ impl ClientActor {
                 self.authenticate()
             }
             RelayMessage::Notice(text) => self.notice(&text),
-            RelayMessage::Other => self.count(|stats| &stats.unasked),
+            RelayMessage::Other => match relay_message::parse_count(text) {
+                Some(count) => self.event_count(&count.subscription, count.exact),
+                None => self.count(|stats| &stats.unasked),
+            },
         }
     }
 
@@ -88,6 +91,21 @@ impl ClientActor {
         Ok(())
     }
 
+    fn event_count(&mut self, subscription: &str, exact: Option<u64>) -> Step {
+        let Some(open) = self.find_final(subscription)? else { return Ok(()) };
+        if !matches!(open.opening.kind, Kind::Count { .. }) {
+            return self.count(|stats| &stats.unasked);
+        }
+
+        let key = open.opening.key;
+        if let Some(Kind::Count { answer }) = self.open.remove(&key).map(|open| open.opening.kind) {
+            // A caller that gave up does not need it.
+            let _ = answer.send(exact.map_or(CountAnswer::Inexact, CountAnswer::Events));
+        }
+        self.count_useful();
+        Ok(())
+    }
+
     /// Handles CLOSED and NEG-ERR.
     fn closed(&mut self, subscription: &str, reason: &str) -> Step {
         let Some(open) = self.find_final(subscription)? else { return Ok(()) };
@@ -103,7 +121,7 @@ impl ClientActor {
         }
     }
 
-    /// Tells the reader that its subscription or reconciliation has ended.
+    /// Tells the reader that its subscription, count or reconciliation has ended.
     fn end(&mut self, key: u64, reason: String) -> Step {
         let Some(open) = self.open.remove(&key) else { return Ok(()) };
         match open.opening.kind {
@@ -111,6 +129,7 @@ impl ClientActor {
                 // Does not count as useful, because a relay may close subscriptions again and again.
                 self.deliver(queue, Item::Closed(reason), 0);
             }
+            Kind::Count { answer } => drop(answer.send(CountAnswer::Closed(reason))),
             Kind::Negentropy { answer } => drop(answer.try_send(NegAnswer::Refused(reason))),
         }
         Ok(())
@@ -121,7 +140,7 @@ impl ClientActor {
         (open.answered, open.has_progress) = (true, true);
         let taken = match &open.opening.kind {
             Kind::Negentropy { answer } => answer.try_send(NegAnswer::Message(message)).is_ok(),
-            Kind::Request { .. } => false,
+            Kind::Request { .. } | Kind::Count { .. } => false,
         };
         if taken {
             self.count_useful();

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::{Bytes, Message};
 
 use super::{ClientActor, Item, Kind, NegAnswer, Open, RelayClientError, Step, Timeouts};
-use crate::relays::client::subscription_id;
+use crate::relays::client::{CountAnswer, subscription_id};
 
 /// For the answer to a ping when there is a reason to doubt the connection.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,6 +84,7 @@ impl ClientActor {
                     self.queue_message(Message::text(relay_message::close(&id)))?;
                     self.deliver(queue, Item::Notice(text), 0);
                 }
+                Kind::Count { answer } => drop(answer.send(CountAnswer::Notice(text))),
                 Kind::Negentropy { answer } => drop(answer.try_send(NegAnswer::Notice(text))),
             }
         }

@@ -418,7 +418,7 @@ impl LiveSubscriptions<'_> {
                 is_silent: false,
                 is_live: false,
                 signs: Signs::new(since),
-                tally: Tally::after(since),
+                tally: Tally::new(self.client),
             };
             self.open.push(open);
         }

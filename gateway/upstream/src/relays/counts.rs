@@ -122,7 +122,7 @@ impl Connection {
         self.count(&Vec::from_iter(filters.iter().map(limited)), priority).await
     }
 
-    /// Records that an answer lacks so many of the counted events. That is a cut, unless the relay hides them.
+    /// Records that an answer lacks so many of the counted events. Pauses the counts if the relay hides them.
     pub(super) fn record_shortfall(&self, filters: &[Filter], missing: u64) {
         // A retry may have other time bounds.
         let mut hasher = DefaultHasher::new();
@@ -134,8 +134,6 @@ impl Connection {
             let url = &*self.relay().url;
             tracing::warn!(url, missing, "the relay keeps counting events that it does not send");
             self.pause_counts();
-        } else {
-            self.record_cut(None);
         }
     }
 

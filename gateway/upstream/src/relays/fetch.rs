@@ -1,5 +1,7 @@
 //! Fetches the stored events for some filters, in as many requests as the relay's limits need.
 
+mod ending;
+
 use std::{collections::VecDeque, time::Duration};
 
 use nostr_gateway_protocol::{Event, Filter};
@@ -9,7 +11,7 @@ use tokio::time::sleep;
 use super::{
     Batch, Cause, Connection, Count, Diagnosis, Priority, RelayClientError, RequestLimits,
     diagnosis::RefusedRequest,
-    evidence::{MAX_ARRIVAL_DELAY_S, Verdict},
+    evidence::MAX_ARRIVAL_DELAY_S,
     filter_lists::List,
     request::{MAX_RATE_LIMITED, Step, StoredRequest},
 };
@@ -24,8 +26,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_REFUSED_FILTERS: u32 = 3;
 /// How often a fetch repeats what the relay has cut to almost nothing. The pauses take half a minute.
 const MAX_RESTARTS: u32 = 5;
-/// With so many events of a cut answer, the caller does better to ask for the rest.
-const MIN_USEFUL_EVENTS: u64 = 10;
 /// A relay that ignores requests with no longer list than this does not do so for their size.
 const SMALL_LIST: usize = 10;
 
@@ -193,92 +193,6 @@ impl<'c> Fetch<'c> {
         Ok(())
     }
 
-    /// Goes on after an EOSE.
-    async fn end_request(&mut self, is_exhaustive: bool) -> Result<(), RelayClientError> {
-        let Some(request) = self.request.take() else { return Ok(()) };
-        self.mismatched += request.subscription.mismatched();
-
-        // The count came first, so an event that has arrived since cannot make a whole answer look cut.
-        let sent = request.max_sent_events();
-        match self.count {
-            Count::Events(counted) if sent < counted => {
-                self.connection.record_shortfall(request.filters(), counted - sent);
-
-                // Without counts, the same request gets other evidence.
-                if self.connection.offers_counts() {
-                    self.repeat_or_give_up(request.events);
-                }
-            }
-            Count::Events(counted) if self.counted_events >= counted => {
-                self.connection.relay().meter.lock().record_evidence();
-                self.record_whole(request.filters().len(), sent < request.lowest_limit());
-            }
-            count => {
-                // The relay has answered the same filters, so it objects to counting.
-                if count == Count::Refused {
-                    self.connection.pause_counts();
-                }
-                return self.end_uncounted_request(request, is_exhaustive).await;
-            }
-        }
-
-        drop(request);
-        self.connection.relay().save_limits().await;
-        Ok(())
-    }
-
-    /// Goes on after an answer that no count shows to be whole or cut.
-    async fn end_uncounted_request(
-        &mut self,
-        mut request: StoredRequest<'c>,
-        is_exhaustive: bool,
-    ) -> Result<(), RelayClientError> {
-        let filters = request.filters().to_vec();
-        let mut unmatched = request.subscription.take_unmatched();
-        unmatched.retain(|filter| filters.contains(filter));
-
-        // The request is closed first, because a probe may need its place.
-        let is_short = !is_exhaustive && !request.is_full();
-        let (count, events) = (filters.len(), request.events);
-        let (marker, has_marker_come) = (request.marker.take(), request.has_marker_come);
-        drop(request);
-
-        let has_marker = marker.is_some();
-        let verdict = match marker {
-            _ if !is_short => Ok(()),
-            Some(marker) if !has_marker_come => {
-                Box::pin(self.connection.explain_missing(marker)).await?;
-                Err(Cause::Cut)
-            }
-            Some(_) if !self.may_have_gap() => {
-                self.connection.relay().meter.lock().record_evidence();
-                Ok(())
-            }
-            _ => self.require_evidence(filters, events).await?,
-        };
-
-        if verdict == Err(Cause::Cut) && has_marker {
-            self.repeat_or_give_up(events);
-        } else if let Err(cause) = verdict {
-            self.give_up(cause);
-        } else if self.connection.find_silent_limit(&unmatched, self.priority).await? {
-            self.fit_again();
-        } else {
-            self.connection.relay().save_limits().await;
-            self.record_whole(count, is_exhaustive);
-        }
-        Ok(())
-    }
-
-    /// After an answer that is known to be cut. If the batch has no other answer in doubt, only this one is requested
-    /// again, after the relay's pause.
-    fn repeat_or_give_up(&mut self, events: u64) {
-        let may_repeat = events < MIN_USEFUL_EVENTS
-            && self.restarts < MAX_RESTARTS
-            && self.batch().failure().is_none();
-        if may_repeat { self.restarts += 1 } else { self.give_up(Cause::Cut) }
-    }
-
     /// Goes on after a whole answer to so many filters.
     fn record_whole(&mut self, filters: usize, is_exhaustive: bool) {
         self.is_exhaustive = is_exhaustive && self.answered_requests == 0;
@@ -329,38 +243,6 @@ impl<'c> Fetch<'c> {
             Evidence::Own { batch, .. } => batch,
             Evidence::Deferred { batch, .. } => batch,
         }
-    }
-
-    /// strfry answers in parts, and a budget cuts each part by itself. So short events, and the marker, can follow a cut.
-    fn may_have_gap(&self) -> bool {
-        self.connection.uses_markers() && self.connection.relay().meter.lock().may_be_used_up()
-    }
-
-    /// Leaves a short answer to the batch, unless it may well be cut. Then only this fetch fails, and not the batch.
-    async fn require_evidence(
-        &self,
-        filters: Vec<Filter>,
-        events: u64,
-    ) -> Result<Verdict, RelayClientError> {
-        if let Some(cause) = self.batch().failure() {
-            return Ok(Err(cause));
-        }
-
-        // The caller asks for what follows, but not for a gap. An answer that ends at the relay's limit has none.
-        if let Evidence::Deferred { full, .. } = self.evidence
-            && (full == 0 || events == full || events > full && !self.may_have_gap())
-        {
-            return Ok(Ok(()));
-        }
-
-        if !self.connection.relay().meter.lock().is_nearly_used_up() {
-            self.batch().add(filters, events);
-            return Ok(Ok(()));
-        }
-
-        let alone = self.connection.batch();
-        alone.add(filters, events);
-        alone.confirm().await
     }
 
     /// Confirms the answers, unless the caller does. Returns false if the fetch begins again.

@@ -98,20 +98,26 @@ impl ReadMeter {
 
     /// Records that the relay has cut an answer. Returns a new budget, if it has named one or the cut shows one.
     pub fn record_cut(&mut self, named: Option<usize>) -> Option<usize> {
-        let now = self.update();
-        self.paused_until = now + doubled(MIN_PAUSE, self.cuts_in_row, MAX_PAUSE);
+        self.update();
 
         // Further cuts in a row say nothing, because little was read since the first.
         let is_lower = self.budget.is_none_or(|known| self.recent < LIVE_SHARE * known);
         let shows_budget = self.cuts_in_row == 0 && self.recent >= MIN_BUDGET && is_lower;
-        self.cuts += 1;
-        self.cuts_in_row = self.cuts_in_row.saturating_add(1);
-
         let measured = shows_budget.then_some(self.recent as usize);
         let learned = named.or(measured);
         self.budget = learned.map(|bytes| bytes as f64).or(self.budget);
-        self.used.level = self.budget.unwrap_or(0.0);
+
+        self.record_unexplained_cut();
         learned
+    }
+
+    /// Pauses the reading as after any cut, but learns no budget from it.
+    pub fn record_unexplained_cut(&mut self) {
+        let now = self.update();
+        self.paused_until = now + doubled(MIN_PAUSE, self.cuts_in_row, MAX_PAUSE);
+        self.cuts += 1;
+        self.cuts_in_row = self.cuts_in_row.saturating_add(1);
+        self.used.level = self.budget.unwrap_or(0.0);
     }
 
     /// When a request may be sent.

@@ -33,9 +33,9 @@ pub(super) struct StoredRequest<'c> {
     _budget: Option<MutexGuard<'c, ()>>,
     /// Its filter is the last one of the subscription.
     pub marker: Option<Marker>,
-    pub has_marker_come: bool,
+    has_marker_come: bool,
     /// Without the marker.
-    pub events: u64,
+    events: u64,
     /// The connection's invalid messages before it.
     earlier_malformed: u64,
     /// The limits of its filters together.
@@ -45,6 +45,22 @@ pub(super) struct StoredRequest<'c> {
     ids: Option<u64>,
     /// Only the time that the relay has taken, not that in which events have waited for the caller.
     waited: Duration,
+}
+
+/// What a request has brought up to its EOSE, apart from its marker.
+pub(super) struct EndedRequest {
+    pub filters: Vec<Filter>,
+    /// Those of them that no event has matched.
+    pub unmatched: Vec<Filter>,
+    pub events: u64,
+    /// The relay may also have sent events that are too long or invalid, or that do not match.
+    pub max_sent_events: u64,
+    /// The lowest `limit` that applies to any of the filters.
+    pub lowest_limit: u64,
+    /// The relay has sent all that was asked for.
+    pub is_full: bool,
+    pub marker: Option<Marker>,
+    pub has_marker_come: bool,
 }
 
 impl Connection {
@@ -173,21 +189,24 @@ impl<'c> StoredRequest<'c> {
         }
     }
 
-    /// The most events that the relay may have sent: some may have been too long or invalid, or have not matched.
-    pub fn max_sent_events(&self) -> u64 {
+    /// Closes the request after its EOSE.
+    pub fn end(mut self) -> EndedRequest {
+        let filters = self.filters().to_vec();
+        let mut unmatched = self.subscription.take_unmatched();
+        unmatched.retain(|filter| filters.contains(filter));
+
         let malformed = self.connection.stats().malformed - self.earlier_malformed;
-        self.events + self.subscription.mismatched() + malformed
-    }
-
-    /// The lowest `limit` that applies to any of its filters.
-    pub fn lowest_limit(&self) -> u64 {
-        let limits = self.filters().iter().filter_map(|filter| filter.limit);
-        limits.chain(self.connection.limits().events).min().unwrap_or(u64::MAX)
-    }
-
-    /// Whether the relay has sent all that was asked for.
-    pub fn is_full(&self) -> bool {
-        self.events >= self.limit.min(self.ids.unwrap_or(u64::MAX))
+        let limits = filters.iter().filter_map(|filter| filter.limit);
+        EndedRequest {
+            lowest_limit: limits.chain(self.connection.limits().events).min().unwrap_or(u64::MAX),
+            filters,
+            unmatched,
+            events: self.events,
+            max_sent_events: self.events + self.subscription.mismatched() + malformed,
+            is_full: self.events >= self.limit.min(self.ids.unwrap_or(u64::MAX)),
+            marker: self.marker,
+            has_marker_come: self.has_marker_come,
+        }
     }
 
     fn misbehavior(&self) -> Option<Cause> {

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{
     Gateway, Relay, events,
-    evidence::{BUDGET, truly_complete, with_budget},
+    evidence::{BUDGET, heavy_notes, truly_complete, with_budget},
     notes,
     read_budget::notes_of,
     scripted::{OnCount, Script},
@@ -68,6 +68,52 @@ async fn a_relay_that_counts_hidden_events_is_read_to_its_end() {
         let mut script = Script::counting_strfry();
         script.habits.hidden_kind = Some(20);
         is_read_whole(&script, &[&notes[..], &hidden].concat(), &notes, "hidden").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_below_its_count_shows_no_budget_by_itself() {
+    for is_hidden in [false, true] {
+        let notes = notes_of([1_000; 800].into_iter());
+        let last = events::event(&Keys::generate(), 20, "", &[], events::now() - 9_000_000);
+        let mut script = Script { delay: Duration::from_millis(40), ..Script::counting_strfry() };
+        script.habits.hidden_kind = is_hidden.then_some(20);
+        let (gateway, relay) = (Gateway::start().await, Relay::new(script, &notes));
+        relay.store(&last);
+        gateway.apply(&[stream_of(&relay, json!({"kinds": [1, 20]}))]).await;
+
+        // The event is deleted after the count of its page.
+        let is_last_page = |request: &Value| {
+            let is_old =
+                request[2]["until"].as_u64().is_some_and(|at| at < events::now() - 300_000);
+            is_old && request[2]["limit"] == 500 && request[2]["kinds"][0] == 1
+        };
+        while !relay.counts().requests.iter().any(is_last_page) {
+            sleep(Duration::from_millis(5)).await;
+        }
+        if !is_hidden {
+            relay.delete(&last);
+        }
+
+        let status = truly_complete(&gateway, &notes, "below").await;
+        assert_eq!(status["learned_limits"], json!({}), "{is_hidden}");
+        assert_eq!(gateway.setup.relays.get(&relay.url()).cuts() > 0, is_hidden);
+        gateway.apply(&[]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_budget_is_learned_from_counted_answers() {
+    for is_named in [true, false] {
+        let notes = heavy_notes(&Keys::generate());
+        let script = with_budget(is_named, Script::counting_strfry());
+        let (gateway, relay) = (Gateway::start().await, Relay::new(script, &notes));
+        gateway.apply(&[stream_of(&relay, json!({"kinds": [1]}))]).await;
+
+        let status = truly_complete(&gateway, &notes, "heavy").await;
+        let learned = status["learned_limits"]["read_bytes_per_minute"].as_u64();
+        assert!(learned.is_some_and(|bytes| bytes.abs_diff(BUDGET) < BUDGET / 4), "{status}");
+        gateway.apply(&[]).await;
     }
 }
 

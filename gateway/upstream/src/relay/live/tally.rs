@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    slice,
     time::Duration,
 };
 
@@ -34,6 +35,8 @@ pub(super) struct Tally {
     last_event_at: u64,
     /// Each with its `created_at` and its kind.
     events: HashMap<EventId, (u64, u16)>,
+    /// What the connection had dropped at the last count but one, and at the last. Later ones may be of this time.
+    earlier_dropped: [u64; 2],
 }
 
 /// A count that has ended.
@@ -45,8 +48,14 @@ pub(super) struct Counted {
 }
 
 impl Tally {
-    pub fn after(time: u64) -> Self {
-        Self { counted_until: time, waiting_since: None, last_event_at: 0, events: HashMap::new() }
+    pub fn new(client: &Connection) -> Self {
+        Self {
+            counted_until: unix_now(),
+            waiting_since: None,
+            last_event_at: 0,
+            events: HashMap::new(),
+            earlier_dropped: [dropped_events(client); 2],
+        }
     }
 
     /// Progress after this time waits for the next count.
@@ -67,15 +76,16 @@ impl Tally {
         Filter { ids: Some(ids), kinds: Some(Vec::from_iter(kinds)), ..Filter::default() }
     }
 
-    fn finish(&mut self, until: u64) {
+    fn finish(&mut self, client: &Connection, until: u64) {
         self.events.retain(|_, (created_at, _)| *created_at > until);
         self.events.shrink_to_fit();
         self.counted_until = until;
+        self.earlier_dropped = [self.earlier_dropped[1], dropped_events(client)];
         self.waiting_since = (self.last_event_at > until).then(Instant::now);
 
         // No read budget allows so many in a minute, unless they are forged or dated in the future.
         if self.events.len() > MAX_EVENTS / 2 {
-            *self = Self::after(unix_now());
+            *self = Self::new(client);
         }
     }
 }
@@ -85,7 +95,7 @@ impl LiveSubscriptions<'_> {
         let Open { filters, tally, is_live, .. } = &mut self.open[at];
         let can_count = || self.client.offers_counts() && !has_sole_subscription(self.client);
         if tally.waiting_since.is_none() && !can_count() {
-            *tally = Tally::after(unix_now());
+            *tally = Tally::new(self.client);
             return;
         }
 
@@ -128,8 +138,10 @@ impl LiveSubscriptions<'_> {
         let filters = Vec::from_iter(open.filters.iter().filter_map(counted_part));
 
         let (client, subscription, received) = (self.client, open.id, open.tally.received_in(span));
+        let dropped = dropped_events(client) - open.tally.earlier_dropped[0];
         self.test = Some(Box::pin(async move {
-            let is_whole = has_received_all(client, &filters, &received).await;
+            let unreceived = count_unreceived(client, &filters, &received).await;
+            let is_whole = unreceived.map(|events| events <= dropped);
             LiveEvent::Counted(Counted { subscription, span, is_whole })
         }));
     }
@@ -142,7 +154,7 @@ impl LiveSubscriptions<'_> {
         if is_whole.is_none() {
             span.until = span.until.max(unix_now());
         }
-        open.tally.finish(span.until);
+        open.tally.finish(self.client, span.until);
 
         if is_whole != Some(true) {
             let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
@@ -152,17 +164,16 @@ impl LiveSubscriptions<'_> {
     }
 }
 
-/// Whether the relay has no other events for these filters than the received ones. `None` if it does not tell.
-async fn has_received_all(
+/// How many other events than the received ones the relay has for these filters. `None` if it does not tell.
+async fn count_unreceived(
     client: &Connection,
     filters: &[Filter],
     received: &Filter,
-) -> Option<bool> {
+) -> Option<u64> {
     if filters.is_empty() {
-        return Some(true);
+        return Some(0);
     }
     let all = match client.count(filters, Priority::Live).await.ok()? {
-        Count::Events(0) => return Some(true),
         Count::Events(all) => all,
         Count::Unknown => return None,
         // It has accepted the subscription, so it objects to counting.
@@ -171,22 +182,28 @@ async fn has_received_all(
             return None;
         }
     };
-    let received_events = received.ids.as_ref().map_or(0, Vec::len) as u64;
-    if all > received_events {
-        return Some(false);
+    let ids = |filter: &Filter| filter.ids.as_ref().map_or(0, Vec::len) as u64;
+    if all == 0 || ids(received) == 0 {
+        return Some(all);
     }
 
     // A received event that was deleted or replaced since must not make up for a withheld one.
     let mut still_stored = 0;
     for piece in client.fit(received) {
-        match client.count(&[piece], Priority::Live).await.ok()? {
-            Count::Events(events) => still_stored += events,
+        still_stored += match client.count(slice::from_ref(&piece), Priority::Live).await.ok()? {
+            Count::Events(events) => events,
             Count::Unknown => return None,
             // Some relays demand authors or tags in each filter.
-            Count::Refused => return Some(true),
-        }
+            Count::Refused => ids(&piece),
+        };
     }
-    Some(all <= still_stored)
+    Some(all.saturating_sub(still_stored))
+}
+
+/// The events that have come on a connection, but are invalid, too long, or match no filter.
+fn dropped_events(client: &Connection) -> u64 {
+    let stats = client.stats();
+    stats.malformed + stats.mismatched
 }
 
 /// The kinds of a filter that the relay keeps, and sends to everyone. Common ones stand in for all.

@@ -102,7 +102,11 @@ pub struct EventCount {
 pub fn parse_count(text: &str) -> Option<EventCount> {
     let (verb, subscription, body): (String, String, serde_json::Value) =
         serde_json::from_str(text).ok()?;
-    let events = body["count"].as_u64().filter(|_| verb == "COUNT")?;
+    if verb != "COUNT" {
+        return None;
+    }
+
+    let events = body["count"].as_u64()?;
     let is_exact = body["limited"] != true && body["approximate"] != true;
     Some(EventCount { subscription, exact: is_exact.then_some(events) })
 }

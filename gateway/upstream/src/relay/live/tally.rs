@@ -119,7 +119,8 @@ impl LiveSubscriptions<'_> {
             _ if self.client.is_guest() => GUEST_DELAY,
             _ => DELAY,
         };
-        open.tally.waiting_since.filter(|_| self.test.is_none()).map(|since| since + delay)
+        let waiting_since = open.tally.waiting_since?;
+        self.test.is_none().then(|| waiting_since + delay)
     }
 
     pub(super) fn start_due_count(&mut self, now: Instant) {
@@ -132,12 +133,15 @@ impl LiveSubscriptions<'_> {
         let span = Span { from: counted_until + 1, until };
         let counted_part = |(_, filter): &(_, Filter)| {
             let kinds = Vec::from_iter(counted_kinds(filter));
-            let filter = within(filter, span).filter(|_| !kinds.is_empty())?;
-            Some(Filter { kinds: Some(kinds), ..filter })
+            if kinds.is_empty() {
+                return None;
+            }
+            Some(Filter { kinds: Some(kinds), ..within(filter, span)? })
         };
         let filters = Vec::from_iter(open.filters.iter().filter_map(counted_part));
 
-        let (client, subscription, received) = (self.client, open.id, open.tally.received_in(span));
+        let (client, subscription) = (self.client, open.id);
+        let received = open.tally.received_in(span);
         let dropped = dropped_events(client) - open.tally.earlier_dropped[0];
         self.test = Some(Box::pin(async move {
             let unreceived = count_unreceived(client, &filters, &received).await;

@@ -52,7 +52,7 @@ pub struct CatchUpStatus {
     pub parts: usize,
     /// Events fetched on this connection.
     pub fetched: u64,
-    /// Events that the relay lists (NIP-77), but does not send.
+    /// Events that the relay lists (NIP-77) or counts (NIP-45), but does not send.
     pub withheld: u64,
     /// Events that wait for the jobs of plugins. The backfill pauses while they are many.
     pub waiting: u64,

@@ -187,6 +187,7 @@ impl GapPager<'_, '_> {
             self.with.status_tracker.catch_up(|status| {
                 status.stage.advance(done + of_query * share_read(whole, top));
                 status.fetched += page.submitted;
+                status.withheld = status.withheld.max(self.with.client.withheld_events());
                 status.reached = page.reached.or(status.reached);
             });
             if page.is_last {

@@ -102,7 +102,7 @@ pub struct SyncCounts {
     pub undecided_there: u64,
     /// With paging: seconds of which the relay may not have returned all events.
     pub cut_seconds: u64,
-    /// Events that the relay lists (NIP-77), but does not send.
+    /// Events that the relay lists (NIP-77) or counts (NIP-45), but does not send.
     pub withheld: u64,
     /// Events that are never shared, like protected and expired ones, or that a plugin withheld.
     pub stayed: u64,

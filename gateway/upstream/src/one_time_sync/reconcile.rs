@@ -161,7 +161,11 @@ impl SyncRun<'_> {
                 page => page?,
             };
             rest.until = page.reached.map_or(rest.until, |reached| reached.min(rest.until));
-            self.counts.change().cut_seconds += page.cut_seconds.len() as u64;
+            {
+                let mut counts = self.counts.change();
+                counts.cut_seconds += page.cut_seconds.len() as u64;
+                counts.withheld = counts.withheld.max(self.client.withheld_events());
+            }
 
             // The observer has counted them.
             intake_batch.take_settled();

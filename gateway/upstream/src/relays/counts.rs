@@ -42,6 +42,8 @@ pub(super) struct CountFaults {
     /// The latest answers that have lacked events, oldest first: a hash of query and number, and when they came.
     shortfalls: Vec<(u64, Instant)>,
     paused_until: Option<Instant>,
+    /// If a lasting shortfall has caused that pause, its events.
+    withheld: u64,
 }
 
 /// Whether strfry sends all events of this kind that it counts. By default it hides direct messages.
@@ -134,14 +136,20 @@ impl Connection {
             let url = &*self.relay().url;
             tracing::warn!(url, missing, "the relay keeps counting events that it does not send");
             self.pause_counts();
+            self.treatment().lock().count_faults.withheld = missing;
         }
+    }
+
+    /// At least so many events the relay counts and does not send, although its answers pass as whole for now.
+    pub fn withheld_events(&self) -> u64 {
+        if self.offers_counts() { 0 } else { self.treatment().lock().count_faults.withheld }
     }
 
     /// Leaves the evidence to markers and probes for a while.
     pub fn pause_counts(&self) {
         tracing::debug!(url = &*self.relay().url, "the relay's counts are of no use");
         self.treatment().lock().count_faults =
-            CountFaults { shortfalls: Vec::new(), paused_until: Some(Instant::now() + PAUSE) };
+            CountFaults { paused_until: Some(Instant::now() + PAUSE), ..CountFaults::default() };
     }
 }
 

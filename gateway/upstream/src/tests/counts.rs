@@ -26,18 +26,20 @@ fn stream_of(relay: &Relay, filter: Value) -> Value {
     stream("s", relay, json!({"filter": filter}))
 }
 
-/// Checks that a stream and a sync each get all of these events, and say so only then.
-async fn is_read_whole(script: &Script, all: &[Event], wanted: &[Event], name: &str) {
+/// Checks that a stream and a sync each get all of these events, and say so only then. Returns how many events each
+/// reports as withheld.
+async fn read_whole(script: &Script, all: &[Event], wanted: &[Event], name: &str) -> [u64; 2] {
     let filter = json!({"kinds": [1, 20]});
     let (gateway, relay) = (Gateway::start().await, Relay::new(script.clone(), all));
     gateway.apply(&[stream_of(&relay, filter.clone())]).await;
-    truly_complete(&gateway, wanted, name).await;
+    let status = truly_complete(&gateway, wanted, name).await;
     gateway.apply(&[]).await;
 
     let (gateway, relay) = (Gateway::start().await, Relay::new(script.clone(), all));
     let filter = Filter::parse(&filter.to_string()).unwrap();
     let (result, counts) = sync_as(&gateway, SyncRequest { filter, ..down(&relay) }, None).await;
     assert!(result.is_ok() && counts["added"] == wanted.len(), "{name}: {result:?} {counts}");
+    [&status["catch_up"], &counts].map(|report| report["withheld"].as_u64().unwrap())
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,7 +56,8 @@ async fn cuts_that_no_marker_shows_are_found_when_another_device_has_used_the_bu
             script.habits.read_by_others = BUDGET - 20_000;
             script.habits.batch_events = batch_events;
             script.habits.max_filters = max_filters;
-            is_read_whole(&script, &all, &notes, &format!("{name}, note {long_at}")).await;
+            let name = format!("{name}, note {long_at}");
+            assert_eq!(read_whole(&script, &all, &notes, &name).await, [0, 0], "{name}");
         }
     }
 }
@@ -67,7 +70,10 @@ async fn a_relay_that_counts_hidden_events_is_read_to_its_end() {
             .map(|age_s| events::event(&Keys::generate(), 20, "", &[], events::now() - age_s));
         let mut script = Script::counting_strfry();
         script.habits.hidden_kind = Some(20);
-        is_read_whole(&script, &[&notes[..], &hidden].concat(), &notes, "hidden").await;
+        let withheld = read_whole(&script, &[&notes[..], &hidden].concat(), &notes, "hidden").await;
+
+        // Only the answer at which the gateway stops counting shows them.
+        assert!(withheld.iter().all(|events| (1..=3).contains(events)), "{count}: {withheld:?}");
     }
 }
 

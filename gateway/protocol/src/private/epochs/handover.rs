@@ -91,10 +91,18 @@ impl Epochs {
         }
     }
 
-    /// Whether this header is that of a newer roster. Its signature is not checked.
-    pub(in crate::private) fn is_behind_header(&self, header: &Header) -> bool {
+    /// Whether this header is that of a newer roster with another secret. Only such a one can follow a removal. Its
+    /// signature is not checked.
+    pub(in crate::private) fn is_behind_epoch(&self, header: &Header) -> bool {
         let remote = (header.place, header.hash(&self.topic));
-        self.chain.as_ref().is_none_or(|chain| is_newer(remote, chain.position()))
+        self.chain.as_ref().is_none_or(|chain| {
+            is_newer(remote, chain.position())
+                && header.commitment != chain.head().header().commitment
+        })
+    }
+
+    pub(in crate::private) fn epoch_number(&self) -> u64 {
+        self.place().epoch
     }
 
     /// Whether this is the newest roster, or one before it.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::{Epochs, Output, Refusal, StepContext, exclusions::lifts};
 use crate::private::{
     MAX_MEMBERS, MemberId, admission::Admission, derive::EpochSecret, invite::Invite,
+    message::MAX_CHAIN, roster::SignedHeader,
 };
 
 impl Epochs {
@@ -85,17 +86,68 @@ impl Epochs {
         vec![Output::Persist]
     }
 
+    /// The number of a newer epoch whose roster this gateway has had. It may have removed a member.
+    pub fn proven_epoch(&self) -> Option<u64> {
+        let newer = self.newer_header()?.header;
+        self.is_behind_epoch(&newer).then_some(newer.place.epoch)
+    }
+
+    /// The header of the newest roster that this gateway has had, if its present one is older.
+    pub(in crate::private) fn newer_header(&self) -> Option<SignedHeader> {
+        Some(self.newer_chain.as_ref().filter(|_| self.is_outdated())?.head().signed_header())
+    }
+
     /// Confirms the present members, except those in `remove`, and forgets the exclusions of those in `keep`. An admin
     /// also signs a roster that lifts these exclusions at all other members. A refusal changes nothing.
+    ///
+    /// It does not override [`Self::proven_epoch`].
     pub fn confirm(
         &mut self,
         remove: BTreeSet<MemberId>,
         keep: &BTreeSet<MemberId>,
         moment: &mut StepContext<'_>,
     ) -> Vec<Output> {
-        let mut next = Self { is_unconfirmed: false, newer_chain: None, ..self.clone() };
+        let newer_chain = self.proven_epoch().and(self.newer_chain.clone());
+        let next = Self { is_unconfirmed: false, newer_chain, ..self.clone() };
+        self.replace_by(next, moment, |next, moment, out| {
+            next.apply_confirmation(remove, keep, moment, out)
+        })
+    }
+
+    /// Like [`Self::confirm`], for an admin whose rosters up to `lost_epoch` are lost for good. It rotates until its
+    /// chain wins, which ends the pause of each member that has proof of them.
+    pub fn confirm_beyond(
+        &mut self,
+        lost_epoch: u64,
+        remove: BTreeSet<MemberId>,
+        keep: &BTreeSet<MemberId>,
+        moment: &mut StepContext<'_>,
+    ) -> Vec<Output> {
+        // No member could follow a longer chain.
+        if lost_epoch.saturating_sub(self.epoch_number()) >= MAX_CHAIN as u64 {
+            return vec![Output::Refused(Refusal::Exhausted)];
+        }
+
+        let next = Self { is_unconfirmed: false, newer_chain: None, ..self.clone() };
+        self.replace_by(next, moment, |next, moment, out| {
+            next.apply_confirmation(remove, keep, moment, out)?;
+            while next.epoch_number() <= lost_epoch {
+                let grace_s = 0;
+                next.rotate(BTreeSet::new(), grace_s, moment, out)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Makes a change to `next`, and takes that state unless the change is refused.
+    fn replace_by(
+        &mut self,
+        mut next: Self,
+        moment: &mut StepContext<'_>,
+        change: impl FnOnce(&mut Self, &mut StepContext<'_>, &mut Vec<Output>) -> Result<(), Refusal>,
+    ) -> Vec<Output> {
         let mut out = Vec::new();
-        if let Err(refusal) = next.apply_confirmation(remove, keep, moment, &mut out) {
+        if let Err(refusal) = change(&mut next, moment, &mut out) {
             return vec![Output::Refused(refusal)];
         }
         next.expire(moment.now);

@@ -22,6 +22,9 @@ const MAX_WITHDRAWN: usize = 16;
 /// The active cards, the withdrawn ones, and a member's own.
 pub(super) const MAX_CARDS: usize = MAX_MAILBOXES + MAX_WITHDRAWN + 1;
 
+/// Stands for the mail key in the card of a member that has left the topic.
+const NO_KEY: PublicKey = PublicKey([0; 32]);
+
 /// Says where a member's mail waits. Its signature is not verified yet, unless it comes from the mailbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Card {
@@ -37,15 +40,26 @@ serde_as_hex!(Card);
 
 impl Card {
     pub(super) fn sign(identity: &Identity, version: u64, relays: Vec<String>) -> Self {
-        let mut card = Self {
-            member: identity.member(),
-            key: identity.mail_key(),
-            version,
-            relays,
-            signature: [0; 64],
-        };
+        Self::sign_with_key(identity, identity.mail_key(), version, relays)
+    }
+
+    pub(super) fn sign_farewell(identity: &Identity, version: u64) -> Self {
+        Self::sign_with_key(identity, NO_KEY, version, Vec::new())
+    }
+
+    fn sign_with_key(
+        identity: &Identity,
+        key: PublicKey,
+        version: u64,
+        relays: Vec<String>,
+    ) -> Self {
+        let mut card = Self { member: identity.member(), key, version, relays, signature: [0; 64] };
         card.signature = identity.sign(&card.signed_bytes(&identity.topic));
         card
+    }
+
+    pub(super) fn is_farewell(&self) -> bool {
+        self.key == NO_KEY && !self.has_relays()
     }
 
     pub(super) fn is_valid(&self, topic: &Topic) -> bool {

@@ -78,18 +78,46 @@ impl Mailbox {
         self.saved.chosen_relays.extend(relays.iter().cloned());
         self.is_closing = false;
         self.has_turned_on = true;
+        self.saved.was_turned_off_elsewhere = false;
         self.sign_card(relays, 0, now);
         Ok(())
     }
 
     /// Turns the mailbox off. It empties its boxes until [`Self::end_closing`], also if it was off before.
     pub fn turn_off(&mut self, now: u64) {
+        self.saved.was_turned_off_elsewhere = false;
         if self.relays().is_empty() && self.saved.used_boxes.is_empty() {
             return;
         }
         self.saved.former_relays.clear();
         self.is_closing = true;
         self.sign_card(Vec::new(), 0, now);
+    }
+
+    /// Says farewell until [`Self::end_closing`], because this gateway leaves the topic. What was sent stays in the boxes.
+    pub fn leave(&mut self, now: u64) {
+        if self.relays().is_empty() {
+            return self.turn_off(now);
+        }
+
+        // Another machine of this member may still need the mail for it.
+        self.saved.used_boxes.retain(|used| used.address.is_outbound);
+        self.saved.former_relays.clear();
+        self.is_closing = true;
+        self.set_own_card(Card::sign_farewell(&self.identity, self.next_version(0, now)), now);
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.saved.has_left(self.me)
+    }
+
+    pub(super) fn is_turning_off(&self) -> bool {
+        self.is_closing && !self.is_leaving()
+    }
+
+    /// Whether the mailbox is off because another machine, or a state that this gateway has lost, has turned it off.
+    pub fn was_turned_off_elsewhere(&self) -> bool {
+        self.saved.was_turned_off_elsewhere
     }
 
     /// From now on, no relay is contacted.
@@ -105,9 +133,16 @@ impl Mailbox {
 
     /// Signs a card that replaces the present one, and one with the version `known`.
     fn sign_card(&mut self, relays: Vec<String>, known: u64, now: u64) {
+        self.set_own_card(Card::sign(&self.identity, self.next_version(known, now), relays), now);
+    }
+
+    fn next_version(&self, known: u64, now: u64) -> u64 {
         let present = self.saved.cards.of(self.me).map_or(0, |card| card.version);
-        let version = now.max(present.max(known).saturating_add(1));
-        self.saved.cards.insert(Card::sign(&self.identity, version, relays));
+        now.max(present.max(known).saturating_add(1))
+    }
+
+    fn set_own_card(&mut self, card: Card, now: u64) {
+        self.saved.cards.insert(card);
         self.has_signed_card = true;
         self.plan(now);
         self.rewrite_all();
@@ -118,7 +153,7 @@ impl Mailbox {
     pub(super) fn renew_card_if_unheard(&mut self, now: u64) {
         let is_unheard = |pair: &Pair| !pair.is_heard && !pair.outgoing.is_connected;
         let may_sign = !self.has_signed_card && self.sending() == Sending::Events;
-        if may_sign && self.pairs.values().any(is_unheard) {
+        if may_sign && self.active_pairs().any(|(_, pair)| is_unheard(pair)) {
             self.sign_card(self.relays().to_vec(), 0, now);
         }
     }
@@ -137,19 +172,42 @@ impl Mailbox {
             if !is_new || !card.is_valid(&self.identity.topic) {
                 continue;
             }
-            if card.member != self.me || card.relays == self.relays() {
-                self.saved.cards.insert(card.clone());
-            } else if !card.has_relays() && !self.has_turned_on {
-                // The operator has turned the mailbox off after this gateway's backup.
-                self.saved.cards.insert(card.clone());
-                self.saved.former_relays.clear();
-            } else if !self.has_replaced_card {
-                // It is from a state that this gateway has lost. Only the operator chooses relays.
-                self.has_replaced_card = true;
-                self.sign_card(self.relays().to_vec(), card.version, now);
+            if card.member == self.me {
+                self.take_own_card(card, now);
+                continue;
             }
+
+            // A farewell has no key, but its box may have a last letter.
+            let known = self.saved.cards.of(card.member).filter(|known| !known.is_farewell());
+            if let Some(known) = known.filter(|_| card.is_farewell()) {
+                self.saved.former_keys.insert(card.member, known.key);
+            }
+            self.saved.cards.insert(card.clone());
         }
         self.plan(now);
+    }
+
+    /// Takes a later card of this gateway. It is from another machine, or from a state that this gateway has lost.
+    fn take_own_card(&mut self, card: &Card, now: u64) {
+        if self.is_leaving() {
+            return;
+        }
+
+        if card.is_farewell() {
+            // This gateway is still in the topic. The one that has left signs no further card.
+            self.sign_card(self.relays().to_vec(), card.version, now);
+        } else if card.relays == self.relays() {
+            self.saved.cards.insert(card.clone());
+        } else if !card.has_relays() && !self.has_turned_on {
+            // The operator has withdrawn the consent since.
+            self.saved.cards.insert(card.clone());
+            self.saved.former_relays.clear();
+            self.saved.was_turned_off_elsewhere = true;
+        } else if !self.has_replaced_card {
+            // Only the operator chooses relays.
+            self.has_replaced_card = true;
+            self.sign_card(self.relays().to_vec(), card.version, now);
+        }
     }
 
     /// Stops reading the relays of an earlier card, if that is due. Returns whether it has.
@@ -158,9 +216,7 @@ impl Mailbox {
         if before == 0 {
             return false;
         }
-        let digest = self.saved.cards.digest();
-        let mut reports = self.saved.progress.values().map(|progress| progress.report.as_ref());
-        let have_all_heard = reports.all(|report| report.is_some_and(|r| r.cards_digest == digest));
+        let have_all_heard = self.active_pairs().all(|(member, _)| self.knows_own_card(member));
         let former = &mut self.saved.former_relays;
         former.retain(|_, since| !have_all_heard && !has_passed(LIFETIME_S, *since, now));
         former.len() < before

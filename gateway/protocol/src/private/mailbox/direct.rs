@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Card, DAY_S, Mailbox, Report, compose::Summary, has_passed, outgoing::DirectReport};
+use super::{
+    Card, DAY_S, Mailbox, Report, compose::Summary, has_passed, outgoing::DirectReport,
+    people::PeopleDigest,
+};
 use crate::private::{MemberId, epochs::StepContext};
 
 /// The fields of an introduction that belong to the mailbox.
@@ -13,17 +16,24 @@ pub struct Introduction {
     cards: Vec<Card>,
     #[serde(skip_serializing_if = "Option::is_none")]
     report: Option<Report>,
+    /// That of the other fields, so that no letter repeats them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    digest: Option<PeopleDigest>,
 }
 
 impl Mailbox {
     /// Creates the introduction for a member.
     pub fn introduce(&mut self, member: MemberId, context: &mut StepContext<'_>) -> Introduction {
-        Introduction { cards: self.shared_cards(), report: self.direct_report(member, context) }
+        Introduction {
+            cards: self.shared_cards(),
+            report: self.direct_report(member, context),
+            digest: self.people.as_ref().map(|people| people.digest),
+        }
     }
 
     /// It has no `end` while the member lacks events. That could take back a receipt that is on its way.
     fn direct_summary(&self, member: MemberId, now: u64) -> Option<Summary> {
-        let lacks_nothing = self.pairs.get(&member)?.outgoing.backlog.events.is_empty();
+        let lacks_nothing = self.active_pair(member)?.outgoing.backlog.events.is_empty();
         self.summary(member, lacks_nothing.then_some(self.log.as_ref()?.end), now)
     }
 
@@ -61,6 +71,11 @@ impl Mailbox {
         self.take_cards(&received.cards, now);
         if let Some(pair) = self.pairs.get_mut(&member) {
             pair.is_heard = true;
+        }
+        self.received_people.remove(&member);
+        if let Some(progress) = self.saved.progress.get_mut(&member) {
+            progress.my_people = sent.digest.unwrap_or_default();
+            progress.their_people = received.digest.unwrap_or_default();
         }
         if let Some(report) = &received.report
             && self.take_report(member, report, now)

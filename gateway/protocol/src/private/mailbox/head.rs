@@ -135,7 +135,10 @@ impl Encoded for SignedHeader {
 }
 
 /// Reads a count of one byte, and as many values.
-fn read_list<T: Encoded>(reader: &mut Reader<'_>, max: usize) -> Result<Vec<T>, Malformed> {
+pub(super) fn read_list<T: Encoded>(
+    reader: &mut Reader<'_>,
+    max: usize,
+) -> Result<Vec<T>, Malformed> {
     let count = usize::from(reader.u8()?);
     if count > max {
         return Err(Malformed);

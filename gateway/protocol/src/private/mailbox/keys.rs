@@ -8,7 +8,10 @@ use nostr::{
 };
 use zeroize::Zeroizing;
 
-use super::{DAY_S, parcel::MAX_PIECES};
+use super::{
+    DAY_S,
+    parcel::{MAX_PIECES, piece_number, spare_slot},
+};
 use crate::{
     Event, Filter, PublicKey, VerifiedEvent,
     event::Signer,
@@ -23,7 +26,8 @@ pub(super) const LIFETIME_S: u64 = 30 * DAY_S;
 const BLANK_LIFETIME_S: u64 = 2 * DAY_S;
 /// More than the longest head. Relays with a limit of 64 KiB take 40 KiB.
 pub(super) const MAX_SLOT_BYTES: usize = 24 << 10;
-const SLOT_PREFIX: &str = "s";
+const SLOT_PREFIX: char = 's';
+const SPARE_PREFIX: char = 't';
 
 const VALID_KEY: &str = "one of 2^128 random values is no key of secp256k1";
 
@@ -116,11 +120,7 @@ impl BoxKeys {
         if event.kind != kinds::MAIL || event.pubkey != self.author() {
             return None;
         }
-        let name = event.identifier()?;
-        let slot = name.strip_prefix(SLOT_PREFIX)?.parse::<u8>().ok()?;
-        if slot > MAX_PIECES || slot_name(slot) != name {
-            return None;
-        }
+        let slot = slot_of(event.identifier()?)?;
         VerifiedEvent::verify(event.clone()).ok()?;
         let content = match event.content.as_str() {
             "" => None,
@@ -148,7 +148,13 @@ impl BoxKeys {
 
 /// The `d` tag of a slot. Some relays match tags by substring, so it is no part of any other tag's value.
 fn slot_name(slot: u8) -> String {
-    format!("{SLOT_PREFIX}{slot:02}")
+    let prefix = if slot > MAX_PIECES { SPARE_PREFIX } else { SLOT_PREFIX };
+    format!("{prefix}{:02}", piece_number(slot))
+}
+
+fn slot_of(name: &str) -> Option<u8> {
+    let number = name.get(1..)?.parse().ok().filter(|number| *number <= MAX_PIECES)?;
+    [number, spare_slot(number)].into_iter().find(|slot| slot_name(*slot) == name)
 }
 
 /// Selects all events of the boxes with these authors.

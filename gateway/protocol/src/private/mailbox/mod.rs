@@ -7,7 +7,7 @@
 //! 2. [`Mailbox::next_task`] asks for them with [`Task::Load`], and [`Mailbox::on_loaded`] makes a letter of them
 //!    (`compose.rs`).
 //! 3. [`Mailbox::next_request`] has each of the member's relays read, written and read back, until the box there
-//!    equals the letter (`relay_box.rs`).
+//!    equals the letter (`relay_box.rs`). `boxes.rs` says what each box should hold.
 //! 4. At the member, the same calls read the letter (`incoming.rs`). Its tasks apply the rosters, and then submit the
 //!    events.
 //! 5. The member's next letter has the receipt, and the backlog is empty.
@@ -15,6 +15,7 @@
 //! The caller calls [`Mailbox::update`] before anything else, and saves [`Mailbox::saved`] when it has changed.
 
 mod backoff;
+mod boxes;
 mod card;
 mod compose;
 mod consent;
@@ -27,9 +28,12 @@ mod head;
 mod incoming;
 mod inventory;
 mod keys;
+mod layout;
 mod marks;
+mod notice;
 mod outgoing;
 mod parcel;
+mod people;
 mod plan;
 mod probe;
 mod reading;
@@ -39,6 +43,7 @@ mod saved;
 #[cfg(test)]
 mod simulator;
 mod status;
+mod target;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -59,19 +64,23 @@ pub use compose::Draft;
 pub use consent::ConsentError;
 pub use direct::Introduction;
 pub use head::Report;
+pub use notice::RemovalNotice;
 pub use probe::Probe;
 pub use requests::{Action, Request};
 pub use saved::SavedMailbox;
-pub use status::{MailState, MemberMail, RelayFailure};
+pub use status::{IncomingMail, MailState, MemberMail, RelayFailure};
 pub use tasks::{Contact, Delivery, LetterId, Task};
 pub use topic_log::{LoggedEvent, TopicLog};
 
 use super::{MemberId, epochs::Epochs};
 use crate::EventId;
 use keys::Identity;
+use people::People;
 use plan::{OwnRelay, Pair};
 use relay_box::RelayBox;
 use saved::BoxAddress;
+use target::Target;
+use topic_log::Backlog;
 
 /// The most members with a mailbox in one topic. Each writes to all others.
 pub const MAX_MAILBOXES: usize = 8;
@@ -114,9 +123,14 @@ pub struct Mailbox {
     own_relays: BTreeMap<String, OwnRelay>,
     /// The boxes that this member writes, and those that it blanks.
     boxes: BTreeMap<BoxAddress, RelayBox>,
+    /// For the members that have such a box, but get no letters.
+    notices: BTreeMap<MemberId, Target>,
+    /// This gateway's introduction, and those of others that the caller has not taken yet.
+    people: Option<People>,
+    received_people: BTreeMap<MemberId, Arc<[u8]>>,
     /// When the first letters of this run could have been made.
     first_read_at: Option<u64>,
-    /// The mailbox is off, but still empties its boxes.
+    /// The mailbox is off, but still writes its last letters.
     is_closing: bool,
     /// The gateway is about to stop, so nothing waits for a direct delivery.
     is_stopping: bool,
@@ -141,6 +155,9 @@ impl Mailbox {
             pairs: BTreeMap::new(),
             own_relays: BTreeMap::new(),
             boxes: BTreeMap::new(),
+            notices: BTreeMap::new(),
+            people: None,
+            received_people: BTreeMap::new(),
             first_read_at: None,
             is_closing: false,
             is_stopping: false,
@@ -176,7 +193,7 @@ impl Mailbox {
 
     /// Whether any member gets mail, so that [`Self::set_log`] is needed.
     pub fn has_pairs(&self) -> bool {
-        !self.pairs.is_empty()
+        self.active_pairs().next().is_some()
     }
 
     /// Whether [`Self::set_log`] is needed although no event has changed.
@@ -195,7 +212,8 @@ impl Mailbox {
     /// The events in the present letters. The caller checks before each write that they are still stored.
     pub fn mailed_events(&self) -> Vec<EventId> {
         let letters = self.pairs.values().filter_map(|pair| pair.outgoing.letter());
-        let ids = BTreeSet::from_iter(letters.flat_map(|letter| &letter.events));
+        let contents = letters.filter_map(|letter| letter.target.contents.as_deref());
+        let ids = BTreeSet::from_iter(contents.flat_map(|contents| &contents.events));
         ids.into_iter().copied().collect()
     }
 
@@ -203,7 +221,7 @@ impl Mailbox {
     pub fn on_removed(&mut self, ids: &[EventId]) {
         for pair in self.pairs.values_mut() {
             let letter = pair.outgoing.letter();
-            if letter.is_some_and(|letter| ids.iter().any(|id| letter.events.contains(id))) {
+            if letter.is_some_and(|letter| ids.iter().any(|id| letter.target.has_event(id))) {
                 pair.outgoing.withdraw();
             }
         }
@@ -220,14 +238,16 @@ impl Mailbox {
     pub fn fetch_again(&mut self) {
         for progress in self.saved.progress.values_mut() {
             progress.receipt = None;
+            progress.complete_at = None;
             progress.marks.outdate();
         }
         self.rewrite_all();
     }
 
-    /// Forgets the proof of a newer roster, because the operator goes on without it.
+    /// Forgets the proofs of a newer epoch. Only an admin whose newer rosters are lost may go on without them.
     pub fn confirm_roster(&mut self) {
         self.saved.newer_header = None;
+        self.saved.newer_epoch = 0;
     }
 
     /// Lets the next letters skip the rate limit.
@@ -243,6 +263,11 @@ impl Mailbox {
         self.hurry();
     }
 
+    /// Undoes [`Self::prepare_stop`].
+    pub fn cancel_stop(&mut self) {
+        self.is_stopping = false;
+    }
+
     fn rewrite_all(&mut self) {
         for pair in self.pairs.values_mut() {
             pair.outgoing.rewrite();
@@ -251,22 +276,24 @@ impl Mailbox {
 
     fn update_backlog(&mut self, member: MemberId) {
         if let Some(log) = &self.log
-            && let Some(pair) = self.pairs.get_mut(&member)
+            && let Some(pair) = self.pairs.get_mut(&member).filter(|pair| pair.is_active())
             && let Some(progress) = self.saved.progress.get(&member)
         {
-            pair.outgoing.backlog = log.backlog(progress);
+            let sent = std::mem::take(&mut pair.outgoing.backlog.sent);
+            pair.outgoing.backlog = Backlog { sent, ..log.backlog(progress) };
+            self.update_sent(member);
         }
     }
 
     /// What letters may say now.
     fn sending(&self) -> Sending {
-        match self.situation.sending {
-            _ if self.is_closing => Sending::Paused,
-            Sending::Events if self.saved.proves_newer_roster(&self.situation.epochs) => {
-                Sending::Paused
-            }
-            sending => sending,
-        }
+        if self.is_closing { Sending::Paused } else { self.topic_sending() }
+    }
+
+    /// What the topic may send. A proof that mail has just brought counts before the caller has seen it.
+    fn topic_sending(&self) -> Sending {
+        let is_outdated = self.saved.proves_newer_roster(&self.situation.epochs);
+        if is_outdated { Sending::Paused } else { self.situation.sending }
     }
 }
 

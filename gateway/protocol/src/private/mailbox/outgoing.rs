@@ -1,13 +1,11 @@
 //! What the box for one member should hold, and when that changes.
 
-use std::collections::BTreeSet;
-
 use super::{
     DAY_S, Report, Sending,
     compose::{Outline, Summary},
     has_passed,
-    parcel::{Piece, PieceHash},
-    topic_log::Backlog,
+    target::{EMPTY, Target},
+    topic_log::{Backlog, LoggedEvent},
 };
 use crate::EventId;
 
@@ -33,10 +31,8 @@ pub(super) enum Content {
 pub(super) struct Letter {
     pub outline: Outline,
     pub written_at: u64,
-    /// The head, and then the pieces.
-    pub slots: Vec<(PieceHash, Piece)>,
-    /// Those of the outline that were stored, and may be sent.
-    pub events: BTreeSet<EventId>,
+    /// It has those events of the outline that were stored, and may be sent.
+    pub target: Target,
     /// When the first of them expires.
     pub expires_at: Option<u64>,
 }
@@ -52,6 +48,8 @@ pub(super) struct DirectReport {
 pub(super) struct Outgoing {
     pub backlog: Backlog,
     pub content: Content,
+    /// Counts how often the boxes turned out to have events that the letter lacks. It outdates earlier drafts.
+    pub discoveries: u64,
     pub direct: Option<DirectReport>,
     pub is_connected: bool,
     /// The sequence number of the first event that the neighbor lacks, and since when that is so.
@@ -66,6 +64,34 @@ impl Outgoing {
         match &self.content {
             Content::Letter(letter) => Some(letter),
             _ => None,
+        }
+    }
+
+    /// `None` if the boxes stay as they are.
+    pub fn target(&self) -> Option<&Target> {
+        match &self.content {
+            Content::Undecided | Content::Withdrawn => None,
+            Content::Nothing => Some(&EMPTY),
+            Content::Letter(letter) => Some(&letter.target),
+        }
+    }
+
+    /// Records which events of the backlog the boxes have. A letter that was made without knowing one would take it back.
+    pub fn set_sent(&mut self, is_sent: impl Fn(&EventId) -> bool) {
+        let sent = Vec::from_iter(self.backlog.events.iter().filter(|event| is_sent(&event.id)));
+        let is_known = |event: &&LoggedEvent| {
+            self.backlog.sent.contains(&event.seq)
+                || self.letter().is_some_and(|letter| letter.target.has_event(&event.id))
+        };
+        let has_discovered = !sent.iter().all(is_known);
+        self.backlog.sent = sent.iter().map(|event| event.seq).collect();
+
+        if has_discovered {
+            self.discoveries += 1;
+            if self.target().is_some() {
+                self.withdraw();
+                self.hurry();
+            }
         }
     }
 

@@ -7,11 +7,12 @@ use super::{
     Card, Mailbox,
     backoff::Backoff,
     has_passed,
-    incoming::Incoming,
-    keys::{BoxKeys, Identity, LIFETIME_S},
+    incoming::{Incoming, Received},
+    keys::{BoxKeys, LIFETIME_S},
     outgoing::Outgoing,
     relay_box::RelayBox,
     saved::{BoxAddress, UsedBox},
+    target::Target,
 };
 use crate::{PublicKey, private::MemberId};
 
@@ -21,51 +22,42 @@ const MAX_USED_BOXES: usize = 256;
 /// The mail with one other member.
 pub(super) struct Pair {
     pub key: PublicKey,
-    /// The member's relays.
+    /// The member's relays. If it has none any more, its box is still read, but it gets no letters.
     pub relays: Vec<String>,
+    /// This gateway's own relays, while the member may not know its card. The member may name one of them by now.
+    pub meeting_relays: Vec<String>,
     pub inbound_keys: BoxKeys,
     pub incoming: Incoming,
-    /// A letter that this gateway wrote in a state that it has lost.
-    pub rescued: Incoming,
+    /// The letters that this gateway wrote in a state that it has lost, by the relays that have them.
+    pub rescued: BTreeMap<String, Received>,
     pub outgoing: Outgoing,
     /// In this run, the member was met, or its head was at one of this gateway's relays.
     pub is_heard: bool,
 }
 
 impl Pair {
-    fn new(identity: &Identity, card: &Card) -> Option<Self> {
-        Some(Self {
-            key: card.key,
-            relays: Vec::new(),
-            inbound_keys: identity.box_keys(card.key, card.member, identity.member())?,
-            incoming: Incoming::default(),
-            rescued: Incoming::default(),
-            outgoing: Outgoing::default(),
-            is_heard: false,
-        })
+    pub fn is_active(&self) -> bool {
+        !self.relays.is_empty()
     }
 
-    /// The member's letter and the rescued one, each with whether it is the latter.
-    pub fn letters(&self) -> [(&Incoming, bool); 2] {
-        [(&self.rescued, true), (&self.incoming, false)]
-    }
-
-    pub fn letter_mut(&mut self, is_rescued: bool) -> &mut Incoming {
-        if is_rescued { &mut self.rescued } else { &mut self.incoming }
+    /// The rescued letters and those of the member, each with whether it is rescued.
+    pub fn letters(&self) -> impl Iterator<Item = (&Received, bool)> {
+        let rescued = self.rescued.values().map(|letter| (letter, true));
+        rescued.chain(self.incoming.letters.iter().map(|letter| (letter, false)))
     }
 
     /// Whether something in a head has not taken effect yet.
     pub fn has_unapplied_head(&self) -> bool {
-        self.incoming.is_unapplied() || self.rescued.is_unapplied()
+        self.letters().any(|(letter, _)| letter.is_unapplied())
     }
 
     pub fn address(&self, member: MemberId, relay: &str, is_outbound: bool) -> BoxAddress {
         BoxAddress { relay: relay.to_owned(), member, key: self.key, is_outbound }
     }
 
-    /// The boxes to which this gateway writes.
-    pub fn outbound_addresses(&self, member: MemberId) -> impl Iterator<Item = BoxAddress> {
-        self.relays.iter().map(move |relay| self.address(member, relay, true))
+    /// The relays at which this gateway writes to the member.
+    fn outbound_relays(&self) -> impl Iterator<Item = &String> {
+        self.relays.iter().chain(&self.meeting_relays)
     }
 }
 
@@ -86,10 +78,44 @@ pub(super) struct OwnRelay {
 impl Mailbox {
     /// Must follow each change of the cards, the members or the relays.
     pub(super) fn plan(&mut self, now: u64) {
+        self.mark_boxes_of_removed();
         self.saved.cards.prune(self.me, &self.situation.epochs);
+        let cards = &self.saved.cards;
+        self.saved.former_keys.retain(|member, _| cards.of(*member).is_some_and(Card::is_farewell));
+
         self.plan_pairs();
+        self.plan_meeting_relays();
         self.plan_own_relays();
         self.plan_boxes(now);
+        self.plan_notices();
+    }
+
+    /// A removed member gets its notice also where it never got a letter. Only its card says where that is.
+    fn mark_boxes_of_removed(&mut self) {
+        if self.relays().is_empty() {
+            return;
+        }
+        for card in self.saved.cards.all().to_vec() {
+            let is_banned = self.situation.banned.contains(&card.member);
+            if !is_banned && !self.situation.epochs.is_member(card.member) {
+                self.mark_relays_used(card.member, card.key, &card.relays);
+            }
+        }
+    }
+
+    fn mark_relays_used(&mut self, member: MemberId, key: PublicKey, relays: &[String]) {
+        for relay in relays {
+            self.mark_used(&BoxAddress { relay: relay.clone(), member, key, is_outbound: true });
+        }
+    }
+
+    /// The pairs whose member has relays.
+    pub(super) fn active_pairs(&self) -> impl Iterator<Item = (MemberId, &Pair)> {
+        self.pairs.iter().filter(|(_, pair)| pair.is_active()).map(|(member, pair)| (*member, pair))
+    }
+
+    pub(super) fn active_pair(&self, member: MemberId) -> Option<&Pair> {
+        self.pairs.get(&member).filter(|pair| pair.is_active())
     }
 
     pub(super) fn cards_of_partners(&self) -> Vec<Card> {
@@ -100,35 +126,101 @@ impl Mailbox {
         active.into_iter().filter(|card| card.member != self.me).cloned().collect()
     }
 
-    fn plan_pairs(&mut self) {
-        let mut cards = self.cards_of_partners();
-        cards.retain(|card| !self.situation.banned.contains(&card.member));
-        self.pairs.retain(|member, pair| {
-            cards.iter().any(|card| card.member == *member && card.key == pair.key)
-        });
-        for card in cards {
-            if !self.pairs.contains_key(&card.member) {
-                self.add_pair(&card);
-            }
-            if let Some(pair) = self.pairs.get_mut(&card.member) {
-                pair.relays = card.relays;
+    /// The mail key and the relays of each member whose box is read.
+    fn wanted_pairs(&self) -> BTreeMap<MemberId, (PublicKey, Vec<String>)> {
+        let partners = self.cards_of_partners().into_iter();
+        let mut wanted =
+            BTreeMap::from_iter(partners.map(|card| (card.member, (card.key, card.relays))));
+
+        // The box of a member without relays may have its last letter, or a newer card from another machine.
+        if self.is_active() {
+            for card in self.saved.cards.all().iter().filter(|card| !card.has_relays()) {
+                let key = self.saved.former_keys.get(&card.member).unwrap_or(&card.key);
+                wanted.insert(card.member, (*key, Vec::new()));
             }
         }
+        wanted.retain(|member, _| !self.situation.banned.contains(member));
+        wanted
+    }
+
+    fn plan_pairs(&mut self) {
+        let wanted = self.wanted_pairs();
+        self.pairs
+            .retain(|member, pair| wanted.get(member).is_some_and(|(key, _)| *key == pair.key));
+        for (member, (key, relays)) in wanted {
+            if !self.pairs.contains_key(&member) {
+                self.add_pair(member, key);
+            }
+            self.set_relays(member, relays);
+        }
+
         self.saved.progress.retain(|member, _| self.pairs.contains_key(member));
-        if self.pairs.is_empty() {
+        if !self.has_pairs() {
             self.log = None;
         }
     }
 
-    fn add_pair(&mut self, card: &Card) {
-        let Some(pair) = Pair::new(&self.identity, card) else { return };
-        self.pairs.insert(card.member, pair);
-        self.saved.progress.entry(card.member).or_default();
-        self.update_backlog(card.member);
+    fn add_pair(&mut self, member: MemberId, key: PublicKey) {
+        let Some(inbound_keys) = self.identity.box_keys(key, member, self.me) else { return };
+        let pair = Pair {
+            key,
+            relays: Vec::new(),
+            meeting_relays: Vec::new(),
+            inbound_keys,
+            incoming: Incoming::default(),
+            rescued: BTreeMap::new(),
+            outgoing: Outgoing::default(),
+            is_heard: false,
+        };
+        self.pairs.insert(member, pair);
+        self.saved.progress.entry(member).or_default();
+
         // The new box is unread.
         for relay in self.own_relays.values_mut() {
             relay.read_at = None;
         }
+    }
+
+    fn set_relays(&mut self, member: MemberId, relays: Vec<String>) {
+        let Some(pair) = self.pairs.get_mut(&member) else { return };
+        let before = std::mem::replace(&mut pair.relays, relays);
+        if before.is_empty() == pair.relays.is_empty() {
+            return;
+        }
+
+        // The member has turned its mailbox on or off. If off, its former relays get a notice.
+        pair.outgoing = Outgoing::default();
+        let key = pair.key;
+        self.mark_relays_used(member, key, &before);
+        self.update_backlog(member);
+    }
+
+    fn plan_meeting_relays(&mut self) {
+        let Some(own) = self.saved.cards.of(self.me) else { return };
+        let digest = self.saved.cards.digest();
+        for (member, pair) in &mut self.pairs {
+            let Some(progress) = self.saved.progress.get_mut(member) else { continue };
+            if progress.report.as_ref().is_some_and(|report| report.cards_digest == digest) {
+                progress.known_card = own.version;
+            }
+
+            // A member without relays reports nothing. If both are on again, the one with the later card writes.
+            let known = match self.saved.cards.of(*member) {
+                Some(card) if !card.has_relays() => card.version,
+                _ => progress.known_card,
+            };
+            pair.meeting_relays = if known < own.version { own.relays.clone() } else { Vec::new() };
+        }
+    }
+
+    pub(super) fn knows_own_card(&self, member: MemberId) -> bool {
+        self.pairs.get(&member).is_some_and(|pair| pair.meeting_relays.is_empty())
+    }
+
+    fn plan_notices(&mut self) {
+        let members = BTreeSet::from_iter(self.boxes.keys().map(|address| address.member));
+        let notice = |member| Some((member, Target::of_notice(&self.notice_for(member)?)));
+        self.notices = members.into_iter().filter_map(notice).collect();
     }
 
     fn plan_own_relays(&mut self) {
@@ -160,7 +252,8 @@ impl Mailbox {
 
         let mut addresses = BTreeSet::new();
         for (member, pair) in &self.pairs {
-            addresses.extend(pair.outbound_addresses(*member));
+            addresses
+                .extend(pair.outbound_relays().map(|relay| pair.address(*member, relay, true)));
         }
         let retired = self.saved.used_boxes.iter().filter(|used| used.retired_at.is_some());
         addresses.extend(retired.map(|used| used.address.clone()));
@@ -184,11 +277,13 @@ impl Mailbox {
         keys.map(RelayBox::new)
     }
 
-    /// Whether a box belongs to a present pair, and is at a relay that its reader reads.
+    /// Whether a box belongs to a present pair, and is at a relay that its reader may read.
     pub(super) fn is_needed(&self, address: &BoxAddress) -> bool {
         let pair = self.pairs.get(&address.member).filter(|pair| pair.key == address.key);
         match pair {
-            Some(pair) if address.is_outbound => pair.relays.contains(&address.relay),
+            Some(pair) if address.is_outbound => {
+                pair.outbound_relays().any(|one| *one == address.relay)
+            }
             Some(_) => self.own_relays.contains_key(&address.relay),
             None => false,
         }

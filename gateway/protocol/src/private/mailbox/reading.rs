@@ -6,6 +6,7 @@ use super::{
     has_passed,
     head::Head,
     keys::{OpenedSlot, boxes_filter},
+    notice::Notice,
     plan::OwnRelay,
 };
 use crate::{Event, Filter, PublicKey, private::MemberId};
@@ -42,13 +43,9 @@ impl Mailbox {
         }
     }
 
-    /// Takes an event of the subscription.
+    /// Takes an event of the subscription. It is no evidence for the other boxes, because a relay may withhold events.
     pub fn on_live_event(&mut self, relay: &str, event: &Event, now: u64) {
         self.take_event(relay, event, now);
-        // The connection works, and would have brought other heads too.
-        if let Some(own) = self.own_relays.get_mut(relay).filter(|own| own.read_at.is_some()) {
-            own.read_at = Some(now);
-        }
     }
 
     pub(super) fn take_event(&mut self, relay: &str, event: &Event, now: u64) {
@@ -63,20 +60,19 @@ impl Mailbox {
             return;
         }
         self.mark_used(&address);
-        if slot > 0 {
-            if let Some(pair) = self.pairs.get_mut(&address.member) {
-                pair.incoming.insert_piece(slot, content);
-            }
-        } else if let Ok(head) = Head::decode(&content) {
-            self.take_head(address.member, head, now);
-        }
-    }
 
-    fn take_head(&mut self, member: MemberId, head: Head, now: u64) {
-        let Some(pair) = self.pairs.get_mut(&member) else { return };
+        let member = address.member;
         let collected_at = self.saved.progress.get(&member).map_or(0, |saved| saved.collected_at);
-        pair.is_heard = true;
-        pair.incoming.insert_head(head, collected_at, now);
+        let Some(pair) = self.pairs.get_mut(&member) else { return };
+        if slot > 0 {
+            pair.incoming.insert_piece(slot, content);
+        } else if let Ok(head) = Head::decode(&content) {
+            pair.is_heard = true;
+            pair.incoming.insert_head(head, collected_at, now);
+        } else if let Ok(notice) = Notice::decode(&content) {
+            pair.is_heard = true;
+            self.take_notice(member, notice, now);
+        }
     }
 
     /// The relays on this member's card.
@@ -118,16 +114,16 @@ impl Mailbox {
 
     /// Whether pieces of a member's letter are missing that a relay may still return.
     pub(super) fn awaits_pieces(&self, member: MemberId, now: u64) -> bool {
-        let missing = self.pairs.get(&member).map_or(0, |pair| pair.incoming.missing_slots().len());
-        missing > self.missing_pieces(member, now)
+        let Some(pair) = self.pairs.get(&member) else { return false };
+        let mut relays = self.present_relays();
+        pair.incoming.missing_pieces() > 0
+            && relays
+                .any(|(url, own)| !pair.incoming.has_asked(url) && !own.backoff.is_failing(now))
     }
 
     /// How many pieces of a member's letter are missing, once all relays were asked for them.
     pub(super) fn missing_pieces(&self, member: MemberId, now: u64) -> usize {
-        let Some(pair) = self.pairs.get(&member) else { return 0 };
-        let mut relays = self.present_relays();
-        let has_asked_all =
-            relays.all(|(url, own)| pair.incoming.has_asked(url) || own.backoff.is_failing(now));
-        if has_asked_all { pair.incoming.missing_slots().len() } else { 0 }
+        let pair = self.pairs.get(&member).filter(|_| !self.awaits_pieces(member, now));
+        pair.map_or(0, |pair| pair.incoming.missing_pieces())
     }
 }

@@ -1,21 +1,16 @@
 //! Chooses the next request to each relay, and takes the answers. A relay has one request in flight at most.
 
-use std::collections::BTreeMap;
-
 use super::{
     Mailbox, RelayError,
     backoff::Backoff,
-    encoding::Encoded,
     has_passed,
-    head::Head,
-    keys::{OpenedSlot, slots_filter},
-    outgoing::Content,
+    keys::slots_filter,
     reading::{
         CHECK_AFTER_S, FIRST_CHECK_AFTER_S, MAX_READ_AGE_AT_SEND_S, MAX_READ_AGE_S,
         READ_AGAIN_AFTER_S,
     },
     relay_box::{RelayBox, Step},
-    saved::{BoxAddress, is_plausible},
+    saved::BoxAddress,
 };
 use crate::{
     Event, Filter, PublicKey,
@@ -37,18 +32,20 @@ pub enum Action {
 
 enum Purpose {
     Heads { authors: Vec<PublicKey> },
-    Pieces { member: MemberId, written_at: u64 },
+    Pieces { member: MemberId, head_count: u64 },
     Step { address: BoxAddress, step: Step },
 }
 
 /// The order in which the boxes at one relay are served.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
-    /// A head with a new roster, which may remove a member.
-    Roster,
-    /// Mail that must no longer wait there.
-    Blanking,
+    /// A letter of a new epoch, which may remove a member.
+    Epoch,
+    /// Mail that must no longer wait there, and a letter that readers on 0.4.0 cannot open yet.
+    Soon,
     Usual,
+    /// Slots that the head no longer names.
+    Cleanup,
 }
 
 impl Mailbox {
@@ -99,36 +96,28 @@ impl Mailbox {
     fn pieces_to_read(&self, relay: &str, now: u64) -> Option<(Filter, Purpose)> {
         self.own_relays.get(relay)?.read_at?;
         self.pairs.iter().find_map(|(member, pair)| {
-            let slots = pair.incoming.missing_slots();
+            let slots = pair.incoming.wanted_slots();
             if slots.is_empty() || !pair.incoming.may_ask(relay, now) {
                 return None;
             }
             let filter = slots_filter(vec![pair.inbound_keys.author()], &slots);
-            let written_at = pair.incoming.written_at()?;
-            Some((filter, Purpose::Pieces { member: *member, written_at }))
+            Some((
+                filter,
+                Purpose::Pieces { member: *member, head_count: pair.incoming.head_count },
+            ))
         })
-    }
-
-    /// What a box should hold.
-    fn content_of(&self, address: &BoxAddress) -> &Content {
-        match self.pairs.get(&address.member).filter(|_| self.is_needed(address)) {
-            // The box may have the only copies of these events.
-            Some(pair) if pair.rescued.events.is_some() => &Content::Undecided,
-            Some(pair) => &pair.outgoing.content,
-            None => &Content::Nothing,
-        }
     }
 
     /// The next step of each box that is not in a backoff.
     pub(super) fn due_steps(&self, now: u64) -> impl Iterator<Item = (&BoxAddress, Step)> {
         let ready = self.boxes.iter().filter(move |(_, one)| !one.backoff.is_waiting(now));
         ready.filter_map(move |(address, relay_box)| {
-            Some((address, relay_box.next_step(self.content_of(address), now)?))
+            Some((address, relay_box.next_step(self.target_of(address), now)?))
         })
     }
 
     pub(super) fn sends_letter(&self, address: &BoxAddress, step: &Step) -> bool {
-        matches!(step, Step::Write(_)) && matches!(self.content_of(address), Content::Letter(_))
+        matches!(step, Step::Write(_)) && !self.notices.contains_key(&address.member)
     }
 
     fn next_step(&self, relay: &str, now: u64) -> Option<(Urgency, BoxAddress, Step)> {
@@ -137,18 +126,25 @@ impl Mailbox {
             .filter(|(address, _)| address.relay == relay)
             .filter(|(address, step)| is_informed || !self.sends_letter(address, step))
             .map(|(address, step)| (self.urgency(address, &step), address.clone(), step))
-            .min_by_key(|(urgency, ..)| *urgency)
+            // Otherwise the first box would get all writes that a relay with a rate limit takes.
+            .min_by_key(|(urgency, address, _)| (*urgency, self.boxes[address].head_accepted_at))
     }
 
     fn urgency(&self, address: &BoxAddress, step: &Step) -> Urgency {
-        match self.content_of(address) {
-            Content::Letter(letter)
-                if letter.outline.message.is_some() && *step == Step::Write(0) =>
-            {
-                Urgency::Roster
-            }
-            Content::Nothing => Urgency::Blanking,
-            _ => Urgency::Usual,
+        let relay_box = &self.boxes[address];
+        let Some(target) = self.target_of(address) else { return Urgency::Usual };
+        if target.slots.is_empty() || self.notices.contains_key(&address.member) {
+            Urgency::Soon
+        } else if self.may_lack_removal(address.member)
+            && !self.has_head_of_present_epoch(relay_box)
+        {
+            Urgency::Epoch
+        } else if matches!(step, Step::Blank(_)) {
+            Urgency::Cleanup
+        } else if relay_box.is_finishing(target) {
+            Urgency::Soon
+        } else {
+            Urgency::Usual
         }
     }
 
@@ -158,29 +154,34 @@ impl Mailbox {
         step: &Step,
         context: &mut StepContext<'_>,
     ) -> Option<Action> {
-        let sends_letter = self.sends_letter(address, step);
-        if sends_letter {
+        if matches!(step, Step::Write(_)) {
             self.mark_used(address);
         }
-        let pair = self.pairs.get(&address.member).filter(|_| sends_letter);
-        let letter = pair.and_then(|pair| pair.outgoing.letter());
-        let relay_box = self.boxes.get_mut(address)?;
+
+        // The box is taken out, because its target belongs to the mailbox too.
+        let mut relay_box = self.boxes.remove(address)?;
         let authors = vec![relay_box.keys.author()];
-        Some(match step {
+        let mut write =
+            |slot, target| Action::Write(Box::new(relay_box.write(slot, target, context)));
+        let action = match step {
             Step::ReadAll => Action::Read(slots_filter(authors, &RelayBox::all_slots())),
             Step::Check(slots) => Action::Read(slots_filter(authors, slots)),
-            Step::Write(slot) => Action::Write(Box::new(relay_box.write(*slot, letter, context))),
-        })
+            Step::Write(slot) => write(*slot, self.target_of(address)),
+            Step::Blank(slot) => write(*slot, None),
+        };
+        self.boxes.insert(address.clone(), relay_box);
+        Some(action)
     }
 
     /// Whether the event of a request may still be sent. If not, the request is dropped without an answer.
     pub fn may_write(&self, request: &Request, now: u64) -> bool {
-        let Purpose::Step { address, step: step @ Step::Write(slot) } = &request.purpose else {
+        let Purpose::Step { address, step } = &request.purpose else { return false };
+        let (Some(relay_box), Some(target)) = (self.boxes.get(address), self.target_of(address))
+        else {
             return false;
         };
-        let is_wanted = |relay_box: &RelayBox| relay_box.is_wanted(*slot, self.content_of(address));
         self.may_use_relays()
-            && self.boxes.get(address).is_some_and(is_wanted)
+            && relay_box.is_wanted(step, target)
             && (!self.sends_letter(address, step) || self.is_informed(MAX_READ_AGE_AT_SEND_S, now))
     }
 
@@ -197,13 +198,13 @@ impl Mailbox {
         }
         match purpose {
             Purpose::Heads { authors } => self.on_heads(&relay, &authors, answer, now),
-            Purpose::Pieces { member, written_at } => {
+            Purpose::Pieces { member, head_count } => {
                 // After a failure, the pieces count as missing there. The box may be the cause, not the relay.
                 for event in answer.unwrap_or_default() {
                     self.take_event(&relay, &event, now);
                 }
                 if let Some(pair) = self.pairs.get_mut(&member) {
-                    pair.incoming.record_request(&relay, written_at, now);
+                    pair.incoming.record_request(&relay, head_count, now);
                 }
             }
             Purpose::Step { address, step } => self.on_step(&address, step, answer, now),
@@ -246,59 +247,25 @@ impl Mailbox {
         answer: Result<Vec<Event>, RelayError>,
         now: u64,
     ) {
+        let stored = |mailbox: &Self| Some(mailbox.boxes.get(address)?.stored.as_ref()?.head);
+        let is_read_all = step == Step::ReadAll;
+        let head_before = stored(self);
+
         let Some(relay_box) = self.boxes.get_mut(address) else { return };
         let found = match answer {
             Ok(events) => relay_box.open(&events),
             Err(error) => return relay_box.backoff.fail(error, now),
         };
         match step {
-            Step::Write(slot) => relay_box.on_accepted(slot),
+            Step::Write(slot) | Step::Blank(slot) => relay_box.on_accepted(slot, now),
             Step::Check(slots) => relay_box.on_checked(&slots, &found, now),
-            Step::ReadAll => {
-                relay_box.on_read_all(&found, now);
-                if relay_box.has_mail() && self.is_needed(address) {
-                    self.mark_used(address);
-                    self.rescue(address.member, found, now);
-                }
-            }
+            Step::ReadAll => self.on_box_read(address, found, now),
+        }
+
+        if is_read_all || stored(self) != head_before {
+            self.update_sent(address.member);
         }
         self.finish_if_done(address, now);
-    }
-
-    /// Forgets the failure of a box that needs no further step, and the box itself if it is no longer needed.
-    fn finish_if_done(&mut self, address: &BoxAddress, now: u64) {
-        let content = self.content_of(address);
-        if self.boxes.get(address).is_none_or(|one| one.next_step(content, now).is_some()) {
-            return;
-        }
-        if !self.is_needed(address) {
-            self.boxes.remove(address);
-            self.saved.used_boxes.retain(|used| used.address != *address);
-        } else if let Some(relay_box) = self.boxes.get_mut(address) {
-            relay_box.backoff = Backoff::default();
-        }
-    }
-
-    /// Takes the letter in this gateway's own box, if it was written in a state that the gateway has lost.
-    fn rescue(&mut self, member: MemberId, mut found: BTreeMap<u8, OpenedSlot>, now: u64) {
-        let Some(pair) = self.pairs.get_mut(&member) else { return };
-        let Some(progress) = self.saved.progress.get_mut(&member) else { return };
-        let content = found.remove(&0).and_then(|slot| slot.content);
-        let head = content.and_then(|content| Head::decode(&content).ok());
-        let Some(head) = head.filter(|head| progress.marks.seq_of(head.report.state).is_none())
-        else {
-            return;
-        };
-        // The reader would take the next letter for an older one, if the clock was ahead then.
-        let written_at = head.report.written_at;
-        if written_at >= progress.written_at && is_plausible(written_at, now) {
-            progress.written_at = written_at;
-            pair.outgoing.rewrite();
-        }
-        pair.rescued.insert_head(head, 0, now);
-        for (number, slot) in found {
-            pair.rescued.insert_piece(number, slot.content.unwrap_or_default());
-        }
     }
 
     /// Records that the connection to a relay was lost. The relay may have lost mail too.

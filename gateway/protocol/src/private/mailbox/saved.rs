@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    DAY_S,
+    Card, DAY_S,
     card::Cards,
     head::Report,
     inventory::ShortId,
+    layout::Layout,
     marks::{Mark, Marks},
+    notice::RemovalNotice,
+    people::PeopleDigest,
 };
 use crate::{
     PublicKey,
@@ -21,6 +24,10 @@ use crate::{
 #[serde(default)]
 pub struct SavedMailbox {
     pub(super) cards: Cards,
+    /// The last mail keys of the members whose card is a farewell.
+    pub(super) former_keys: BTreeMap<MemberId, PublicKey>,
+    /// The mailbox is off because another machine or a lost state of this gateway has turned it off.
+    pub(super) was_turned_off_elsewhere: bool,
     /// The mailbox was turned on, and no member has reported the cards with that yet.
     pub(super) is_unannounced: bool,
     /// The relays that the operator has named, as long as they are in use. They need no address check.
@@ -32,6 +39,8 @@ pub struct SavedMailbox {
     pub(super) used_boxes: Vec<UsedBox>,
     /// A valid header from mail that was ahead of the roster.
     pub(super) newer_header: Option<SignedHeader>,
+    /// The epoch of a signed notice in a box that this gateway writes, if that was ahead of the roster.
+    pub(super) newer_epoch: u64,
     /// The last entry of the gateway's journal after which the members were asked for all events again.
     pub(super) last_refetch: u64,
     /// The store's repair deletes this field by its name.
@@ -44,9 +53,31 @@ impl SavedMailbox {
         self.cards.all().iter().map(|card| card.member)
     }
 
-    /// Whether mail has proven that there is a newer roster. It may remove a member, so nothing may be sent.
+    /// Whether mail has proven that there is a newer epoch. It may have removed a member, so nothing may be sent.
     pub fn proves_newer_roster(&self, epochs: &Epochs) -> bool {
-        self.newer_header.is_some_and(|signed| epochs.is_behind_header(&signed.header))
+        self.proven_epoch(epochs).is_some()
+    }
+
+    /// The number of that epoch.
+    pub fn proven_epoch(&self, epochs: &Epochs) -> Option<u64> {
+        let header = self.newer_header.filter(|signed| epochs.is_behind_epoch(&signed.header));
+        let by_header = header.map(|signed| signed.header.place.epoch);
+        let by_notice = Some(self.newer_epoch).filter(|epoch| *epoch > epochs.epoch_number());
+        by_header.max(by_notice)
+    }
+
+    /// The member that has written that this gateway was removed. A notice with the admin's signature comes first.
+    pub fn removal_notice(&self, epochs: &Epochs) -> Option<(MemberId, RemovalNotice)> {
+        let notices =
+            self.progress.iter().filter_map(|(member, with)| Some((*member, with.removal?)));
+        // A gateway with a later epoch was invited again.
+        let valid = notices.filter(|(_, notice)| notice.epoch > epochs.epoch_number());
+        valid.max_by_key(|(_, notice)| notice.is_signed)
+    }
+
+    /// Whether a member has said that it has left the topic.
+    pub fn has_left(&self, member: MemberId) -> bool {
+        self.cards.of(member).is_some_and(Card::is_farewell)
     }
 
     /// Deletes all marks and receipts, because they belong to another state of the events.
@@ -88,6 +119,15 @@ pub(super) struct Progress {
     pub report: Option<Report>,
     /// The events that came with that report.
     pub received: BTreeSet<ShortId>,
+    /// The `written_at` of the last report with which this gateway had all that the member had.
+    pub complete_at: Option<u64>,
+    /// The newest version of this gateway's card that the member has reported.
+    pub known_card: u64,
+    /// The introduction of this gateway that the member has, and that of the member that this gateway has.
+    pub my_people: PeopleDigest,
+    pub their_people: PeopleDigest,
+    pub removal: Option<RemovalNotice>,
+    pub layout: Layout,
 }
 
 impl Progress {
@@ -112,12 +152,27 @@ impl Progress {
     /// now has all that the member had when it wrote the report.
     pub fn acknowledge(&mut self, report: &Report) -> bool {
         let is_newest = self.report.as_ref() == Some(report);
-        let fits = report.basis.is_none_or(|basis| self.marks.is_current(basis));
-        if !is_newest || !fits || report.end.is_none() {
+        if !is_newest || !self.fits(report) || report.end.is_none() {
             return false;
         }
         self.receipt = report.end;
-        report.basis.is_some() && report.end == Some(report.state)
+
+        let is_complete = report.end == Some(report.state);
+        if is_complete {
+            self.complete_at = Some(report.written_at);
+        }
+        is_complete && report.basis.is_some()
+    }
+
+    /// Whether the parcel of a report leaves out only what this gateway has, or does not want.
+    fn fits(&self, report: &Report) -> bool {
+        report.basis.is_none_or(|basis| self.marks.is_current(basis))
+    }
+
+    /// Whether the member's newest report shows that it has more than came with it.
+    pub fn is_partial(&self) -> bool {
+        let report = self.report.as_ref().filter(|report| report.end.is_some());
+        report.is_some_and(|report| report.end != Some(report.state) || !self.fits(report))
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Mailbox, Report, backoff::Backoff, plan::Pair};
+use super::{Mailbox, Report, backoff::Backoff, incoming::Received, plan::Pair};
 use crate::{EventId, private::MemberId};
 
 /// Where the events for a member are.
@@ -58,6 +58,16 @@ pub struct MemberMail {
     pub is_postponed: bool,
 }
 
+/// The mail from one member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct IncomingMail {
+    /// This gateway has all that the member could mail at this time, in Unix seconds by its clock.
+    pub complete_until: Option<u64>,
+    /// The member is known to have more.
+    pub is_partial: bool,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct RelayFailure {
     pub relay: String,
@@ -68,15 +78,6 @@ impl RelayFailure {
     fn of(relay: &str, backoff: &Backoff) -> Option<Self> {
         Some(Self { relay: relay.to_owned(), error: backoff.error.as_ref()?.to_string() })
     }
-}
-
-/// The events for a member that are at none of its relays, with their `created_at`.
-fn unmailed(pair: &Pair, mail: &MemberMail) -> Vec<(u64, EventId)> {
-    let in_letter = pair.outgoing.letter().map_or(&[][..], |letter| &letter.outline.ids);
-    let mailed: HashSet<_> =
-        if mail.relays_with_mail > 0 { in_letter.iter().collect() } else { HashSet::new() };
-    let events = pair.outgoing.backlog.events.iter().filter(|one| !mailed.contains(&one.id));
-    events.map(|one| (one.created_at, one.id)).collect()
 }
 
 impl Mailbox {
@@ -92,19 +93,18 @@ impl Mailbox {
 
     /// The state of all events and secrets for a member.
     pub fn mail_for(&self, member: MemberId, now: u64) -> MemberMail {
-        let Some(pair) = self.pairs.get(&member) else { return self.mail_without_pair(member) };
+        let Some(pair) = self.active_pair(member) else { return self.mail_without_pair(member) };
         let backlog = &pair.outgoing.backlog;
         let mut mail = self.mail_without_events(member, pair, now);
         mail.events = backlog.events.len();
-        mail.events_here = unmailed(pair, &mail).len();
-        let has_present_epoch = self.has_present_epoch(member);
-        mail.may_lack_removal = !has_present_epoch && !self.situation.epochs.removed().is_empty();
+        mail.events_here = self.unmailed(member, pair).len();
+        mail.may_lack_removal = self.may_lack_removal(member);
         mail.oversized_events = backlog.oversized.len();
         mail.missing_pieces = self.missing_pieces(member, now);
-        mail.is_postponed = pair.incoming.is_postponed() || pair.rescued.is_postponed();
+        mail.is_postponed = pair.letters().any(|(letter, _)| letter.postponed_at.is_some());
         mail.state = if self.log.is_none() {
             MailState::WaitingHere
-        } else if mail.events == 0 && has_present_epoch {
+        } else if mail.events == 0 && self.has_present_epoch(member) {
             MailState::Collected
         } else if mail.events_here == 0 && mail.relays_with_mail > 0 {
             MailState::AtRelays
@@ -114,27 +114,55 @@ impl Mailbox {
         mail
     }
 
-    /// The events that are at no relay for some member, with their `created_at`.
-    pub fn events_waiting_here(&self, now: u64) -> BTreeSet<(u64, EventId)> {
-        let of_pair = |(member, pair): (&MemberId, &Pair)| {
-            unmailed(pair, &self.mail_without_events(*member, pair, now))
+    /// How complete the mail from a member is.
+    pub fn mail_from(&self, member: MemberId, now: u64) -> IncomingMail {
+        let (Some(pair), Some(progress)) =
+            (self.pairs.get(&member), self.saved.progress.get(&member))
+        else {
+            return IncomingMail::default();
         };
-        self.pairs.iter().flat_map(of_pair).collect()
+        let may_have_events = |letter: &Received| {
+            letter.parcel.as_ref().is_none_or(|parcel| !parcel.events.is_empty())
+        };
+        IncomingMail {
+            complete_until: progress.complete_at.map(|at| at.min(now)),
+            is_partial: progress.is_partial() || pair.incoming.letters.iter().any(may_have_events),
+        }
+    }
+
+    /// The events for a member that are at none of its relays, with their `created_at`.
+    fn unmailed(&self, member: MemberId, pair: &Pair) -> Vec<(u64, EventId)> {
+        let mut mailed = HashSet::<&EventId>::new();
+        for relay_box in self.boxes_at_relays_of(member) {
+            mailed.extend(relay_box.readable().into_iter().flat_map(|stored| &stored.events));
+
+            // The outline also has the events that no member may get, and that therefore do not wait.
+            let letter = pair.outgoing.letter().filter(|letter| relay_box.holds(&letter.target));
+            mailed.extend(letter.into_iter().flat_map(|letter| &letter.outline.ids));
+        }
+        let events = pair.outgoing.backlog.events.iter().filter(|one| !mailed.contains(&one.id));
+        events.map(|one| (one.created_at, one.id)).collect()
+    }
+
+    /// The events that are at no relay for some member, with their `created_at`.
+    pub fn events_waiting_here(&self, _now: u64) -> BTreeSet<(u64, EventId)> {
+        self.active_pairs().flat_map(|(member, pair)| self.unmailed(member, pair)).collect()
     }
 
     /// Whether some member has all events of the log.
     pub fn is_collected_by_any(&self) -> bool {
-        let mut backlogs = self.pairs.values().map(|pair| &pair.outgoing.backlog);
+        let mut backlogs = self.active_pairs().map(|(_, pair)| &pair.outgoing.backlog);
         self.log.is_some()
             && backlogs.any(|backlog| backlog.events.is_empty() && backlog.oversized.is_empty())
     }
 
     /// The state of one event of the topic for a member.
     pub fn mail_of_event(&self, member: MemberId, id: &EventId, now: u64) -> MemberMail {
-        let Some(pair) = self.pairs.get(&member) else { return self.mail_without_pair(member) };
+        let Some(pair) = self.active_pair(member) else { return self.mail_without_pair(member) };
         let backlog = &pair.outgoing.backlog;
         let mut mail = self.mail_without_events(member, pair, now);
-        let is_in_letter = pair.outgoing.letter().is_some_and(|letter| letter.events.contains(id));
+        let with_event =
+            Vec::from_iter(self.boxes_at_relays_of(member).filter(|one| one.holds_event(id)));
         let is_logged = self.log.as_ref().map(|log| log.contains(id));
         mail.state = if is_logged.is_none() {
             MailState::WaitingHere
@@ -142,7 +170,9 @@ impl Mailbox {
             MailState::NeedsConnection
         } else if backlog.events.iter().all(|event| event.id != *id) {
             MailState::Collected
-        } else if is_in_letter && mail.relays_with_mail > 0 {
+        } else if !with_event.is_empty() {
+            mail.relays_with_mail = with_event.len();
+            mail.expires_at = with_event.iter().filter_map(|one| one.expires_at()).max();
             MailState::AtRelays
         } else {
             MailState::WaitingHere
@@ -156,6 +186,10 @@ impl Mailbox {
         let is_banned = self.situation.banned.contains(&member);
         let state = if is_banned { MailState::Banned } else { MailState::NoMailbox };
         MemberMail { state, ..MemberMail::default() }
+    }
+
+    pub(super) fn may_lack_removal(&self, member: MemberId) -> bool {
+        !self.has_present_epoch(member) && !self.situation.epochs.removed().is_empty()
     }
 
     /// Whether a member has reported a roster of the present epoch, or a newer one.
@@ -174,13 +208,15 @@ impl Mailbox {
             is_connected: pair.outgoing.is_direct(self.is_stopping, now),
             relays: pair.relays.len(),
             reported_at: report.map(|report| report.written_at.min(now)),
-            is_full: pair.outgoing.letter().is_some_and(|letter| letter.outline.is_full()),
+            is_full: pair.outgoing.letter().is_some_and(|letter| letter.outline.is_full),
             ..MemberMail::default()
         };
-        for address in pair.outbound_addresses(member) {
-            let Some(relay_box) = self.boxes.get(&address) else { continue };
-            mail.failures.extend(RelayFailure::of(&address.relay, &relay_box.backoff));
-            if pair.outgoing.letter().is_some_and(|letter| relay_box.holds(letter)) {
+        for relay in &pair.relays {
+            let Some(relay_box) = self.boxes.get(&pair.address(member, relay, true)) else {
+                continue;
+            };
+            mail.failures.extend(RelayFailure::of(relay, &relay_box.backoff));
+            if pair.outgoing.letter().is_some_and(|letter| relay_box.holds(&letter.target)) {
                 mail.relays_with_mail += 1;
                 mail.expires_at = mail.expires_at.max(relay_box.expires_at());
             }
@@ -226,11 +262,11 @@ impl Mailbox {
     }
 
     fn is_pair_idle(&self, member: MemberId, pair: &Pair, now: u64) -> bool {
+        if pair.has_unapplied_head() || self.awaits_pieces(member, now) {
+            return false;
+        }
         let awaits_introduction = pair.outgoing.is_connected && self.has_news_for(member, now);
-        self.log.is_some()
-            && !pair.has_unapplied_head()
-            && !self.awaits_pieces(member, now)
-            && !awaits_introduction
-            && self.due_change(member, now).is_none()
+        !pair.is_active()
+            || self.log.is_some() && !awaits_introduction && self.due_change(member, now).is_none()
     }
 }

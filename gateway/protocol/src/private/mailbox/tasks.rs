@@ -7,7 +7,7 @@ use super::{
     compose::Change,
     has_passed,
     head::{Head, Report},
-    incoming::Incoming,
+    incoming::Received,
     inventory::ShortId,
     outgoing::Content,
     reading::READ_GRACE_S,
@@ -77,6 +77,9 @@ impl Mailbox {
                 return Some(Task::Record(contact));
             }
         }
+        while let Some(letter) = self.first_unopened() {
+            self.open_parcel(letter, now);
+        }
         // A new card leads to a box that is unread.
         if !self.has_read(now) {
             return None;
@@ -86,19 +89,32 @@ impl Mailbox {
     }
 
     /// The letters that are not collected yet.
-    fn letters(&self) -> impl Iterator<Item = (LetterId, &Incoming)> {
+    fn letters(&self) -> impl Iterator<Item = (LetterId, &Received)> {
         self.pairs.iter().flat_map(|(&member, pair)| {
-            pair.letters().into_iter().filter_map(move |(incoming, is_rescued)| {
-                let written_at = incoming.written_at()?;
-                Some((LetterId { member, written_at, is_rescued }, incoming))
+            pair.letters().map(move |(letter, is_rescued)| {
+                (LetterId { member, written_at: letter.written_at(), is_rescued }, letter)
             })
         })
     }
 
     /// `None` if the letter has been replaced.
-    fn letter_mut(&mut self, letter: LetterId) -> Option<&mut Incoming> {
-        let incoming = self.pairs.get_mut(&letter.member)?.letter_mut(letter.is_rescued);
-        (incoming.written_at() == Some(letter.written_at)).then_some(incoming)
+    fn letter_mut(&mut self, id: LetterId) -> Option<&mut Received> {
+        let pair = self.pairs.get_mut(&id.member)?;
+        let is_meant = |letter: &&mut Received| letter.written_at() == id.written_at;
+        if id.is_rescued {
+            pair.rescued.values_mut().find(is_meant)
+        } else {
+            pair.incoming.letters.iter_mut().find(is_meant)
+        }
+    }
+
+    fn drop_letter(&mut self, id: LetterId) {
+        let Some(pair) = self.pairs.get_mut(&id.member) else { return };
+        if id.is_rescued {
+            pair.rescued.retain(|_, letter| letter.written_at() != id.written_at);
+        } else {
+            pair.incoming.letters.retain(|letter| letter.written_at() != id.written_at);
+        }
     }
 
     fn next_message(&mut self) -> Option<Task> {
@@ -127,7 +143,11 @@ impl Mailbox {
     fn apply_head(&mut self, letter: LetterId, now: u64) -> Option<Contact> {
         let incoming = self.letter_mut(letter)?;
         incoming.is_applied = true;
-        let Head { report, cards, newest_header, .. } = incoming.head.clone()?;
+        let Head { report, cards, newest_header, .. } = incoming.head.clone();
+        if letter.is_rescued && !incoming.is_whole() {
+            self.drop_letter(letter);
+        }
+
         if let Some(header) = newest_header {
             self.take_header(header);
         }
@@ -144,10 +164,35 @@ impl Mailbox {
         Some(Contact { member, at: report.written_at.min(now), epoch })
     }
 
-    /// Remembers a header that is ahead of the roster, and of the one remembered so far.
+    fn first_unopened(&self) -> Option<LetterId> {
+        let mut letters = self.letters();
+        letters.find(|(_, letter)| letter.is_whole() && !letter.is_opened).map(|(id, _)| id)
+    }
+
+    /// Takes the records of a parcel that are no events.
+    fn open_parcel(&mut self, id: LetterId, now: u64) {
+        let Some(letter) = self.letter_mut(id) else { return };
+        letter.is_opened = true;
+        let Some(parcel) = &mut letter.parcel else { return };
+        let (people, known_people) = (parcel.people.take(), parcel.known_people);
+        if let Some(farewell) = parcel.farewell.take() {
+            self.take_cards(&[farewell], now);
+        }
+
+        // A later letter or a meeting knows better.
+        let Some(progress) = self.saved.progress.get_mut(&id.member) else { return };
+        let reported_at = progress.report.as_ref().map(|report| report.written_at);
+        if !id.is_rescued && reported_at == Some(id.written_at) {
+            progress.my_people = known_people.unwrap_or(progress.my_people);
+            self.received_people.extend(people.map(|json| (id.member, json)));
+        }
+    }
+
+    /// Remembers a header that is ahead of the epoch, and of the one remembered so far.
     fn take_header(&mut self, signed: SignedHeader) {
-        let is_newest = |known: SignedHeader| known.header.place <= signed.header.place;
-        if self.situation.epochs.is_behind_header(&signed.header)
+        let is_newest =
+            |known: SignedHeader| known.header.place <= signed.header.place && known != signed;
+        if self.situation.epochs.is_behind_epoch(&signed.header)
             && self.saved.newer_header.is_none_or(is_newest)
             && signed.is_valid(&self.identity.topic)
         {
@@ -165,6 +210,9 @@ impl Mailbox {
         self.update_backlog(member);
         if report.cards_digest == self.saved.cards.digest() {
             self.saved.is_unannounced = false;
+            if !self.knows_own_card(member) {
+                self.plan(now);
+            }
         }
         if report.has_gaps {
             let boxes = self.boxes.iter_mut().filter(|(address, _)| address.member == member);
@@ -176,11 +224,14 @@ impl Mailbox {
     /// A letter from another chain of rosters waits, as its writer would in a handshake. Otherwise this gateway
     /// could pass its events on to a member whose removal only the writer knows.
     pub(super) fn next_delivery(&self, now: u64) -> Option<Delivery> {
-        self.letters().find_map(|(letter, incoming)| {
-            let events = incoming.due_events(now)?;
-            let roster = &incoming.head.as_ref()?.report.roster;
-            let is_due = letter.is_rescued || self.situation.epochs.has_roster(roster.hash);
-            is_due.then(|| Delivery { letter, events: events.clone() })
+        self.letters().find_map(|(id, letter)| {
+            let parcel = letter.parcel.as_ref().filter(|_| letter.is_due(now))?;
+
+            // An earlier letter is taken only if no relay has the pieces of the newest.
+            let is_due = id.is_rescued
+                || self.situation.epochs.has_roster(letter.head.report.roster.hash)
+                    && !self.awaits_pieces(id.member, now);
+            is_due.then(|| Delivery { letter: id, events: parcel.events.clone() })
         })
     }
 
@@ -188,14 +239,18 @@ impl Mailbox {
     /// gateway now has all that the member had when it wrote.
     pub fn on_submitted(&mut self, letter: LetterId, is_settled: bool, now: u64) -> bool {
         let Some(incoming) = self.letter_mut(letter) else { return false };
-        let report = incoming.head.as_ref().map(|head| head.report.clone());
-        let ids = incoming.events.iter().flatten().map(|event| ShortId::of(&event.id)).collect();
+        let report = incoming.head.report.clone();
+        let events = incoming.parcel.iter().flat_map(|parcel| &parcel.events);
+        let ids = events.map(|event| ShortId::of(&event.id)).collect();
         if is_settled {
-            incoming.end();
+            self.drop_letter(letter);
         } else {
-            incoming.postpone(now);
+            incoming.postponed_at = Some(now);
         }
-        let Some(report) = report.filter(|_| !letter.is_rescued) else { return false };
+        if letter.is_rescued {
+            return false;
+        }
+
         let Some(progress) = self.saved.progress.get_mut(&letter.member) else { return false };
         if progress.report.as_ref() == Some(&report) {
             progress.received = ids;
@@ -216,7 +271,7 @@ impl Mailbox {
         if awaits_pieces && !has_passed(READ_GRACE_S, first_read_at, now) {
             return None;
         }
-        for member in Vec::from_iter(self.pairs.keys().copied()) {
+        for member in Vec::from_iter(self.active_pairs().map(|(member, _)| member)) {
             let Some(change) = self.due_change(member, now) else { continue };
             let outgoing = &mut self.pairs.get_mut(&member)?.outgoing;
             match change {

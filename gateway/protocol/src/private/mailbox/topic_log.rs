@@ -1,5 +1,7 @@
 //! The stored events of a topic, which of them another member lacks, and which of these fit into its box.
 
+use std::collections::BTreeSet;
+
 use super::{
     inventory::{Inventory, ShortId},
     parcel::{MAX_EVENT_BYTES, MAX_PARCEL_BYTES, RECORD_HEADER_BYTES},
@@ -9,6 +11,12 @@ use crate::EventId;
 
 /// The part of a parcel for the oldest events. The largest one must fit.
 const OLDEST_BYTES: usize = RECORD_HEADER_BYTES + MAX_EVENT_BYTES;
+/// What is left of a parcel is for fillers and the smallest records.
+const USABLE_BYTES: usize = MAX_PARCEL_BYTES - (1 << 10);
+/// Events beyond the oldest stay in the box once they are there. Within this limit they never displace the oldest.
+const FURTHER_BYTES: usize = USABLE_BYTES - OLDEST_BYTES;
+/// The newest events take only so much of that, so that later requests to delete find room.
+const NEWEST_BYTES: usize = 7 << 10;
 
 /// A stored event of the topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,41 +47,73 @@ pub(super) struct Backlog {
     pub events: Vec<LoggedEvent>,
     /// Those that fit into no parcel. Receipts pass them.
     pub oversized: Vec<EventId>,
+    /// The sequence numbers of those that a relay has returned.
+    pub sent: BTreeSet<u64>,
 }
 
-/// The events of a backlog that go into one parcel.
-#[derive(Default)]
+/// What a parcel has of a backlog.
 pub(super) struct Selection {
     /// In the order of the log.
-    pub ids: Vec<EventId>,
-    /// The sequence number of the first event that is left out.
-    pub first_omitted: Option<u64>,
+    pub events: Vec<LoggedEvent>,
+    pub has_people: bool,
+    /// Events are left out for lack of space.
+    pub is_full: bool,
+}
+
+/// Counts the bytes of the records that are chosen for a parcel.
+struct Space {
+    used: usize,
+}
+
+impl Space {
+    /// Takes the space for a record, if the total stays within a limit.
+    fn take(&mut self, content_bytes: usize, limit: usize) -> bool {
+        let used = self.used + RECORD_HEADER_BYTES + content_bytes;
+        if used <= limit {
+            self.used = used;
+        }
+        used <= limit
+    }
 }
 
 impl Backlog {
-    /// The oldest events fill most of a parcel, so that the receipt advances. The rest is for requests to delete,
-    /// and then for the newest events. `used_bytes` of the parcel are taken already.
-    pub fn select(&self, mut used_bytes: usize) -> Selection {
-        let mut take = |event: &LoggedEvent, limit: usize| {
-            let bytes = used_bytes + RECORD_HEADER_BYTES + event.bytes;
-            if bytes <= limit {
-                used_bytes = bytes;
-            }
-            bytes <= limit
-        };
-        let count = self.events.iter().take_while(|event| take(event, OLDEST_BYTES)).count();
+    /// The oldest events fill most of a parcel, so that the receipt advances. The rest is for those that were sent,
+    /// the introduction, requests to delete, and the newest events. Unless `may_add`, only sent events are chosen.
+    pub fn select(
+        &self,
+        message_bytes: usize,
+        people_bytes: Option<usize>,
+        may_add: bool,
+    ) -> Selection {
+        let mut space = Space { used: message_bytes };
+        let candidates = if may_add { &self.events[..] } else { &[] };
+        let count = candidates.iter().take_while(|one| space.take(one.bytes, OLDEST_BYTES)).count();
         let (oldest, rest) = self.events.split_at(count);
+        let oldest_end = space.used.min(OLDEST_BYTES);
 
-        let requests = rest.iter().filter(|event| event.is_request);
-        let newest = rest.iter().rev().filter(|event| !event.is_request);
-        let mut further =
-            Vec::from_iter(requests.chain(newest).filter(|event| take(event, MAX_PARCEL_BYTES)));
-        further.sort_unstable_by_key(|event| event.seq);
-        let omitted = rest.iter().enumerate().find(|(at, event)| further.get(*at) != Some(event));
-        Selection {
-            first_omitted: omitted.map(|(_, event)| event.seq),
-            ids: oldest.iter().chain(further).map(|event| event.id).collect(),
+        let mut further = Vec::new();
+        for seq in &self.sent {
+            let event = rest.binary_search_by_key(seq, |event| event.seq).ok().map(|at| rest[at]);
+            further.extend(event.filter(|event| space.take(event.bytes, USABLE_BYTES)));
         }
+        let has_people = people_bytes.is_some_and(|bytes| space.take(bytes, USABLE_BYTES));
+
+        let unsent = candidates[count..].iter().filter(|event| !self.sent.contains(&event.seq));
+        let requests = unsent.clone().filter(|event| event.is_request);
+        further.extend(requests.filter(|one| space.take(one.bytes, oldest_end + FURTHER_BYTES)));
+        let newest = unsent.rev().filter(|event| !event.is_request);
+        further.extend(newest.filter(|one| space.take(one.bytes, oldest_end + NEWEST_BYTES)));
+
+        further.sort_unstable_by_key(|event| event.seq);
+        let is_full = may_add && further.len() < rest.len();
+        Selection { events: [oldest, &further].concat(), has_people, is_full }
+    }
+
+    /// The sequence number of the first event that a selection leaves out.
+    pub fn first_omitted(&self, selection: &Selection) -> Option<u64> {
+        let mut events = self.events.iter().enumerate();
+        let omitted = events.find(|(at, event)| selection.events.get(*at) != Some(event));
+        omitted.map(|(_, event)| event.seq)
     }
 }
 

@@ -57,7 +57,7 @@ fn vectors() -> Value {
         end: Some(mark),
         inventory: TopicLog::new(vec![logged]).inventory,
     };
-    let (_, rest) = Parcel { message: None, events: vec![note.clone()] }.cut();
+    let rest = Parcel { events: vec![note.clone()], ..Parcel::default() }.encode(&[1]).bytes;
     let head = Head {
         report: report.clone(),
         cards: Vec::new(),

@@ -26,6 +26,8 @@ pub struct Disk {
     pub deleted: BTreeSet<EventId>,
     pub head: u64,
     pub mailbox: SavedMailbox,
+    /// The last introduction of each member. It is saved together with the mailbox.
+    pub people: BTreeMap<MemberId, String>,
 }
 
 pub struct Gateway {
@@ -42,11 +44,18 @@ pub struct Gateway {
     pub skew_s: i64,
     /// It stores nothing for now.
     pub is_disk_full: bool,
+    /// Its roster has expired, and nobody has confirmed it.
+    pub is_expired: bool,
+    pub is_turning_off: bool,
+    /// The relays that have changed their events by themselves since its start.
+    pub deceived_by: BTreeSet<&'static str>,
     /// Its rules refuse the events whose text begins with this.
     pub refused_prefix: Option<&'static str>,
     /// The events that it has ever stored or refused, also in lost states.
     pub processed: BTreeSet<EventId>,
     pub contacts: Vec<Contact>,
+    /// What its introduction says outside a pause.
+    pub guests: String,
     /// The head of the log that the mailbox has.
     logged_head: Option<u64>,
 }
@@ -59,6 +68,7 @@ impl Gateway {
             deleted: BTreeSet::new(),
             head: 0,
             mailbox: SavedMailbox::default(),
+            people: BTreeMap::new(),
         };
         Self {
             key,
@@ -70,9 +80,13 @@ impl Gateway {
             in_flight: None,
             skew_s: 0,
             is_disk_full: false,
+            is_expired: false,
+            is_turning_off: false,
+            deceived_by: BTreeSet::new(),
             refused_prefix: None,
             processed: BTreeSet::new(),
             contacts: Vec::new(),
+            guests: "no guests".to_owned(),
             logged_head: None,
         }
     }
@@ -100,13 +114,18 @@ impl Gateway {
         }
         if event.kind == kinds::DELETION {
             for target in event.tag_values("e").filter_map(EventId::parse) {
-                self.disk.events.remove(&target);
-                self.disk.deleted.insert(target);
+                self.remove(target);
             }
         }
         self.disk.head += 1;
         self.disk.events.insert(event.id, (self.disk.head, event.clone()));
         true
+    }
+
+    /// Takes an event out of the store, without an entry in the log.
+    pub fn remove(&mut self, id: EventId) {
+        self.disk.events.remove(&id);
+        self.disk.deleted.insert(id);
     }
 
     pub fn step(&mut self, input: Input, context: &mut StepContext<'_>) -> Vec<Output> {
@@ -123,13 +142,19 @@ impl Gateway {
     pub fn sending(&self) -> Sending {
         let epochs = &self.disk.epochs;
         let saved = self.mailbox.as_ref().map_or(&self.disk.mailbox, Mailbox::saved);
-        if epochs.is_unconfirmed() {
+        if saved.proves_newer_roster(epochs) {
+            Sending::Paused
+        } else if epochs.is_unconfirmed() {
             Sending::OnlyIds
-        } else if !epochs.disputed().is_empty() || saved.proves_newer_roster(epochs) {
+        } else if self.is_expired || !epochs.disputed().is_empty() {
             Sending::Paused
         } else {
             Sending::Events
         }
+    }
+
+    pub fn introduction(&self) -> String {
+        if self.sending() == Sending::Events { self.guests.clone() } else { "paused".to_owned() }
     }
 
     fn situation(&self) -> Situation {
@@ -147,6 +172,7 @@ impl Gateway {
             let saved = serde_json::from_str(&saved).unwrap();
             self.mailbox = Some(Mailbox::new(self.key.clone(), saved, self.situation(), now));
             self.logged_head = None;
+            self.deceived_by.clear();
         }
     }
 
@@ -158,9 +184,15 @@ impl Gateway {
 
     /// Returns the mailbox, after it has heard of all changes.
     pub fn mailbox(&mut self, now: u64) -> &mut Mailbox {
-        let situation = self.situation();
+        let (situation, introduction) = (self.situation(), self.introduction());
         let mailbox = self.mailbox.as_mut().expect("it is online");
         mailbox.update(situation, now);
+        mailbox.set_people(introduction.as_bytes());
+        for (member, json) in mailbox.take_people() {
+            self.disk.people.insert(member, String::from_utf8(json.to_vec()).unwrap());
+            self.disk.mailbox = mailbox.saved().clone();
+        }
+
         if mailbox.lacks_log() || mailbox.has_pairs() && self.logged_head != Some(self.disk.head) {
             self.logged_head = Some(self.disk.head);
             let mut removed = mailbox.mailed_events();

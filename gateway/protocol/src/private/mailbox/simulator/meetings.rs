@@ -79,7 +79,7 @@ impl World {
         false
     }
 
-    pub(super) fn introduce(&mut self, one: usize, other: usize) {
+    pub fn introduce(&mut self, one: usize, other: usize) {
         let [first, second] = [(one, other), (other, one)].map(|(from, to)| {
             let member = self.id(to);
             self.with(from, |gateway, context| {
@@ -89,10 +89,13 @@ impl World {
         for (at, peer, sent, received) in
             [(one, other, &first, &second), (other, one, &second, &first)]
         {
+            let introduction = self.gateways[peer].introduction();
             let peer = self.id(peer);
+            self.gateways[at].disk.people.insert(peer, introduction);
             let now = self.clock(at);
             let received = serde_json::from_value(serde_json::json!(received)).unwrap();
             self.gateways[at].mailbox(now).on_introduced(peer, sent, &received, now);
+            self.gateways[at].save();
         }
     }
 }

@@ -1,9 +1,10 @@
-//! Seeded histories of members that are seldom online together, with faulty relays, restores and a removal.
+//! Seeded histories of members that are seldom online together, with faulty relays, restores, pauses and a removal.
 //!
 //! `SIM_HISTORIES=1000` runs more of them, and `SIM_SEED=7` repeats one.
 
 mod gateway;
 mod meetings;
+mod promises;
 pub(super) mod relay;
 mod traffic;
 pub(super) mod world;
@@ -30,7 +31,10 @@ struct History {
     secrets: BTreeSet<EventId>,
     /// Each with the gateway of its author.
     notes: Vec<(usize, Arc<Event>)>,
-    has_turned_off: bool,
+    /// The members that have turned their mailbox off at some time.
+    turned_off: BTreeSet<usize>,
+    /// All relays but the last have closed for good.
+    have_relays_ended: bool,
 }
 
 impl History {
@@ -48,7 +52,8 @@ impl History {
             removal_epoch: None,
             secrets: BTreeSet::new(),
             notes: Vec::new(),
-            has_turned_off: false,
+            turned_off: BTreeSet::new(),
+            have_relays_ended: false,
         }
     }
 
@@ -61,7 +66,7 @@ impl History {
         let world = &mut self.world;
         let at = world.dice.below(world.gateways.len());
         let other = (at + 1 + world.dice.below(world.gateways.len() - 1)) % world.gateways.len();
-        match world.dice.below(100) {
+        match world.dice.below(114) {
             0..22 => self.write(at),
             22..27 => self.delete(),
             27..52 => self.visit(at),
@@ -71,16 +76,45 @@ impl History {
             67..72 => world.now += [30, 3_600, DAY_S, 9 * DAY_S][world.dice.below(4)],
             72..82 => self.disturb_relay(),
             82..85 => world.back_up(at),
-            85..88 => world.restore(at),
-            88..90 => world.roll_back(at),
-            90..93 => world.confirm(at),
-            93..95 => world.gateways[at].is_disk_full ^= true,
-            95..96 => {
+            85..87 => world.restore(at),
+            87..89 => self.move_to_new_machine(at),
+            89..91 => world.roll_back(at),
+            91..94 => world.confirm(at),
+            94..96 => world.gateways[at].is_disk_full ^= true,
+            96..97 => {
                 let first = world.dice.below(2);
                 world.turn_on(at, &RELAYS[first..first + 2]);
             }
-            96..97 => self.turn_off_and_on(at),
+            97..98 => {
+                world.turn_off(at);
+                world.turn_on(at, &RELAYS[..2]);
+                self.turned_off.insert(at);
+            }
+            98..104 => {
+                let count = 1 + world.dice.below(8);
+                world.crash_after_writes(at, count);
+            }
+            104..106 => world.gateways[at].is_expired = true,
+            106..107 => world.leave_on_old_machine(at),
+            107..108 => self.end_relays(),
+            108..110 => world.gateways[at].guests = "a guest ".repeat(1 + world.dice.below(400)),
             _ => self.administer(),
+        }
+    }
+
+    /// Follows the manual: restores, lets the gateway collect its mail, and confirms.
+    fn move_to_new_machine(&mut self, at: usize) {
+        self.world.restore(at);
+        self.world.settle(at);
+        self.world.confirm(at);
+        self.world.settle(at);
+    }
+
+    /// It is rare, because little happens afterwards.
+    fn end_relays(&mut self) {
+        if self.world.dice.below(4) == 0 {
+            (0..RELAYS.len() - 1).for_each(|number| self.world.relay(number).has_ended = true);
+            self.have_relays_ended = true;
         }
     }
 
@@ -123,21 +157,17 @@ impl History {
         }
     }
 
-    fn turn_off_and_on(&mut self, at: usize) {
-        let world = &mut self.world;
-        world.start(at);
-        world.with(at, |gateway, context| gateway.mailbox(context.now).turn_off(context.now));
-        world.settle(at);
-        world.with(at, |gateway, context| gateway.mailbox(context.now).end_closing(context.now));
-        world.turn_on(at, &RELAYS[..2]);
-        self.has_turned_off = true;
-    }
-
     fn disturb_relay(&mut self) {
         let dice = &mut self.world.dice;
         let number = dice.below(RELAYS.len());
-        let fault = dice.below(8);
+        let fault = dice.below(11);
         let choice = dice.below(1 << 20);
+        if fault < 3 {
+            for gateway in &mut self.world.gateways {
+                gateway.deceived_by.insert(RELAYS[number]);
+            }
+        }
+
         let relay = self.world.relay(number);
         match fault {
             0 => relay.events.clear(),
@@ -152,6 +182,8 @@ impl History {
             }
             3 => relay.mood = Mood::Down,
             4 => relay.mood = Mood::Lying,
+            5 | 6 => relay.mood = Mood::Limiting,
+            7 => relay.mood = Mood::Cutting,
             _ => relay.mood = Mood::Honest,
         }
     }
@@ -214,35 +246,33 @@ impl History {
     fn heal(&mut self) {
         let count = self.world.gateways.len();
         for at in 0..count {
-            self.world.stop(at);
             self.world.gateways[at].is_disk_full = false;
             self.world.confirm(at);
+            if self.have_relays_ended {
+                self.world.turn_on(at, &RELAYS[RELAYS.len() - 1..]);
+            }
+            self.world.stop(at);
         }
         for relay in self.world.relays.values_mut() {
             relay.mood = Mood::Honest;
-        }
-        if self.has_turned_off {
-            self.exchange_cards();
         }
         for _ in 0..HEALING_ROUNDS {
             for at in 0..count {
                 self.world.now += 3_600;
                 self.visit(at);
+                self.turn_on_if_off(at);
                 self.check_secrets();
             }
         }
     }
 
-    /// A mailbox that is turned on again needs a meeting. This one brings no events, so that mail must bring them.
-    fn exchange_cards(&mut self) {
-        let count = self.world.gateways.len();
-        for at in 0..count {
-            self.world.turn_on(at, &RELAYS[..2]);
-        }
-        for at in (1..count).chain(1..count) {
-            if self.world.handshake(ADMIN, at) {
-                self.world.introduce(ADMIN, at);
-            }
+    /// A restored gateway may hear that its mailbox was turned off since. Its operator follows the problem's remedy.
+    fn turn_on_if_off(&mut self, at: usize) {
+        let card = self.world.gateways[at].disk.mailbox.cards.of(self.world.id(at));
+        if self.turned_off.contains(&at) && card.is_none_or(|card| !card.has_relays()) {
+            let first = if self.have_relays_ended { RELAYS.len() - 1 } else { 0 };
+            self.world.turn_on(at, &RELAYS[first..=first]);
+            self.visit(at);
         }
     }
 
@@ -266,6 +296,11 @@ impl History {
             for (id, (_, event)) in &writer.disk.events {
                 assert!(reader.has(id) || reader.refuses(event), "{other} lacks an event of {one}");
             }
+            let introduction = reader.disk.people.get(&writer.id());
+            assert!(
+                one == other || introduction == Some(&writer.guests),
+                "{other} lacks the guests of {one}"
+            );
             for url in
                 writer.disk.mailbox.cards.of(reader.id()).iter().flat_map(|card| &card.relays)
             {

@@ -8,7 +8,7 @@ use std::{
 use ed25519_dalek::SigningKey;
 use sha2::{Digest, Sha256};
 
-use super::{super::MemberMail, gateway::Gateway, relay::Relay};
+use super::{super::MemberMail, gateway::Gateway, relay::Relay, traffic::OpenedBoxes};
 use crate::{
     Event, EventId, TopicName, kinds,
     private::{
@@ -19,7 +19,8 @@ use crate::{
     test_events::Author,
 };
 
-pub const RELAYS: [&str; 3] = ["wss://one.example", "wss://two.example", "wss://three.example"];
+pub const RELAYS: [&str; 4] =
+    ["wss://one.example", "wss://two.example", "wss://three.example", "wss://four.example"];
 pub const ADMIN: usize = 0;
 const START: u64 = 1_800_000_000;
 /// More steps without rest are a loop.
@@ -44,6 +45,7 @@ pub struct World {
     pub now: u64,
     pub gateways: Vec<Gateway>,
     pub relays: BTreeMap<String, Relay>,
+    pub(super) opened: OpenedBoxes,
     notes: u64,
 }
 
@@ -51,8 +53,14 @@ impl World {
     /// Members that have all met, and are offline. None has a mailbox.
     pub fn without_mailboxes(seed: u64, count: usize) -> Self {
         let relays = RELAYS.iter().map(|url| (url.to_string(), Relay::default())).collect();
-        let mut world =
-            Self { dice: Dice(seed, 0), now: START, gateways: Vec::new(), relays, notes: 0 };
+        let mut world = Self {
+            dice: Dice(seed, 0),
+            now: START,
+            gateways: Vec::new(),
+            relays,
+            opened: OpenedBoxes::default(),
+            notes: 0,
+        };
         let key = SigningKey::from_bytes(&world.dice.bytes());
         let id = MemberId(key.verifying_key().to_bytes());
         let context = &mut StepContext { now: START, random: &mut || world.dice.bytes() };
@@ -218,11 +226,66 @@ impl World {
         gateway.disk.mailbox.forget_progress();
     }
 
+    /// Does what `topic confirm` does.
     pub fn confirm(&mut self, at: usize) {
+        self.start(at);
         self.with(at, |gateway, context| {
+            gateway.is_expired = false;
             gateway
-                .change_epochs(|epochs| epochs.confirm(BTreeSet::new(), &BTreeSet::new(), context))
+                .change_epochs(|epochs| epochs.confirm(BTreeSet::new(), &BTreeSet::new(), context));
         });
+    }
+
+    /// Does what `topic confirm --discard-newer` does.
+    pub fn discard_newer_rosters(&mut self) {
+        self.with(ADMIN, |admin, context| {
+            let epochs = admin.disk.epochs.clone();
+            let lost_epoch = admin.mailbox(context.now).saved().proven_epoch(&epochs).unwrap();
+            admin.change_epochs(|epochs| {
+                epochs.confirm_beyond(lost_epoch, BTreeSet::new(), &BTreeSet::new(), context)
+            });
+        });
+    }
+
+    /// Does what `topic mailbox --off` does.
+    pub fn turn_off(&mut self, at: usize) {
+        self.start(at);
+        self.gateways[at].is_turning_off = true;
+        self.with(at, |gateway, context| gateway.mailbox(context.now).turn_off(context.now));
+        self.settle(at);
+        self.with(at, |gateway, context| gateway.mailbox(context.now).end_closing(context.now));
+        self.gateways[at].is_turning_off = false;
+    }
+
+    /// Does what `topic leave` does to the mailbox.
+    pub fn leave(&mut self, at: usize) {
+        self.settle(at);
+        self.with(at, |gateway, context| gateway.mailbox(context.now).leave(context.now));
+        self.settle(at);
+        self.with(at, |gateway, context| gateway.mailbox(context.now).end_closing(context.now));
+        self.stop(at);
+    }
+
+    /// Starts a machine with the last backup, and leaves the topic there. The member's present machine is offline.
+    pub fn leave_on_old_machine(&mut self, at: usize) {
+        self.stop(at);
+        let present = self.gateways[at].disk.clone();
+        self.roll_back(at);
+        self.leave(at);
+        self.gateways[at].disk = present;
+    }
+
+    /// How many events the relays were sent.
+    pub fn writes(&self) -> usize {
+        self.relays.values().map(|relay| relay.received.len()).sum()
+    }
+
+    /// Lets a gateway work until it has made so many writes, and ends it without saving.
+    pub fn crash_after_writes(&mut self, at: usize, count: usize) {
+        self.start(at);
+        let limit = self.writes() + count;
+        while self.writes() < limit && self.work(at) {}
+        self.crash(at);
     }
 
     /// What a running gateway says about the mail for a member.

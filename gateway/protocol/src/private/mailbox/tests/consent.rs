@@ -1,6 +1,6 @@
 //! Turning the mailbox on and off, moving it, and its limits.
 
-use super::{visits, writes};
+use super::visits;
 use crate::private::mailbox::{
     Card, ConsentError, MailState,
     simulator::{
@@ -52,7 +52,7 @@ fn a_ninth_member_is_refused_and_displaces_no_senior_one() {
     }
     world.meet(ADMIN, 8);
     assert_eq!(check(&mut world, 8, &RELAYS[..1]), Err(ConsentError::Full));
-    assert!(check(&mut world, ADMIN, &RELAYS[1..]).is_ok());
+    assert!(check(&mut world, ADMIN, &RELAYS[1..3]).is_ok());
     world.meet(ADMIN, 9);
     assert!(world.gateways[9].mailbox(world.now).is_over_limit());
     assert_eq!(world.gateways[ADMIN].mailbox(world.now).partners().len(), 7);
@@ -63,7 +63,7 @@ fn a_ninth_member_is_refused_and_displaces_no_senior_one() {
 fn a_card_spreads_by_mail_after_one_meeting() {
     let mut world = World::new(4, 2);
     world.add_member();
-    world.turn_on(2, &RELAYS[2..]);
+    world.turn_on(2, &RELAYS[2..3]);
     world.meet(ADMIN, 2);
     visits(&mut world, &[ADMIN, 2, 1]);
     let note = world.write(1, "for the newcomer");
@@ -78,18 +78,16 @@ fn turning_off_empties_the_boxes_and_tells_the_others() {
         world.write(at, &"x".repeat(5_000));
         world.visit(at);
     }
-    world.start(0);
-    world.gateways[0].mailbox(world.now).turn_off(world.now);
-    world.settle(0);
-    world.gateways[0].mailbox(world.now).end_closing(world.now);
+    world.turn_off(0);
     assert!(world.parcel(0, 1, RELAYS[0]).unwrap().events.is_empty());
-    let before = writes(&world);
+    let before = world.writes();
     world.write(0, "stays here");
     world.visit(0);
-    assert_eq!(writes(&world), before);
+    assert_eq!(world.writes(), before);
     world.settle(1);
     assert_eq!(world.status(1, 0).state, MailState::NoMailbox);
-    assert!(world.relay(0).events.values().all(|event| event.content.is_empty()));
+    assert!(world.parcel(1, 0, RELAYS[0]).is_none());
+    assert_eq!([world.slots(0, 1, RELAYS[0]).len(), world.slots(1, 0, RELAYS[0]).len()], [1, 1]);
 }
 
 #[test]
@@ -116,7 +114,7 @@ fn a_member_restored_from_before_its_move_gets_mail_again() {
     let mut world = World::new(7, 2);
     world.back_up(1);
     world.now += 60;
-    world.turn_on(1, &RELAYS[2..]);
+    world.turn_on(1, &RELAYS[2..3]);
     visits(&mut world, &[1, 0, 1, 0]);
     world.roll_back(1);
     world.now += 60;
@@ -146,6 +144,7 @@ fn turning_off_names_a_relay_that_keeps_the_mail() {
     world.write(0, "hello");
     world.settle(0);
     world.relay(1).mood = Mood::Lying;
+    world.gateways[0].is_turning_off = true;
     world.gateways[0].mailbox(world.now).turn_off(world.now);
     world.settle(0);
     let unfinished = world.gateways[0].mailbox(world.now).unfinished_relays(world.now);
@@ -167,19 +166,19 @@ fn a_member_tells_a_restored_gateway_that_its_mailbox_was_turned_off() {
 }
 
 #[test]
-fn a_mailbox_that_is_turned_on_again_needs_another_meeting() {
+fn a_mailbox_that_is_turned_on_again_is_announced_by_mail() {
     let mut world = World::new(11, 2);
     let is_announced = |world: &mut World| {
         world.start(0);
         world.gateways[0].mailbox(world.now).is_announced()
     };
     assert!(is_announced(&mut world));
-    world.gateways[0].mailbox(world.now).turn_off(world.now);
+    world.turn_off(0);
     visits(&mut world, &[0, 1]);
     world.turn_on(0, &RELAYS[..2]);
-    visits(&mut world, &[0, 1, 0]);
+    world.visit(0);
     assert!(!is_announced(&mut world));
-    world.meet(0, 1);
+    visits(&mut world, &[1, 0]);
     assert!(is_announced(&mut world));
 }
 
@@ -196,4 +195,93 @@ fn turning_on_outranks_a_lost_withdrawal_from_a_clock_that_was_ahead() {
     world.turn_on(1, &RELAYS[..2]);
     world.meet(0, 1);
     assert_eq!(world.status(0, 1).state, MailState::Collected);
+}
+
+#[test]
+fn members_find_each_other_at_a_new_relay_after_all_earlier_ones_have_ended() {
+    let cases: [(&str, fn(&mut World)); 4] = [
+        ("both were on", |_| {}),
+        ("one was off", |world| {
+            world.turn_off(0);
+            visits(world, &[0, 1]);
+        }),
+        ("each knows that the other was off", |world| {
+            world.turn_off(0);
+            world.turn_off(1);
+            world.meet(0, 1);
+        }),
+        ("an old machine has left", |world| {
+            world.back_up(0);
+            world.leave_on_old_machine(0);
+            world.visit(1);
+        }),
+    ];
+    for (case, prepare) in cases {
+        for first in [0, 1] {
+            let mut world = World::new(13, 2);
+            prepare(&mut world);
+            (0..2).for_each(|number| world.relay(number).has_ended = true);
+            let notes = [first, 1 - first].map(|at| {
+                world.now += 60;
+                world.turn_on(at, &RELAYS[2..3]);
+                world.visit(at);
+                world.write(at, "are you there?")
+            });
+            visits(&mut world, &[0, 1, 0, 1, 0]);
+            let has_all = |at: usize| notes.iter().all(|note| world.gateways[at].has(&note.id));
+            assert!(has_all(0) && has_all(1), "{case}, {first}");
+        }
+    }
+}
+
+#[test]
+fn a_letter_leaves_the_writers_relays_once_the_reader_knows_its_card() {
+    let mut world = World::new(14, 2);
+    world.turn_on(0, &RELAYS[2..3]);
+    world.visit(0);
+    assert!(world.parcel(0, 1, RELAYS[2]).is_some());
+    visits(&mut world, &[1, 0]);
+    assert!(world.slots(0, 1, RELAYS[2]).is_empty());
+}
+
+#[test]
+fn mail_goes_on_whenever_an_old_machine_leaves() {
+    for is_new_machine_first in [true, false] {
+        for has_friend_heard in [true, false] {
+            let mut world = World::new(15, 2);
+            world.back_up(1);
+            if is_new_machine_first {
+                world.restore(1);
+                world.confirm(1);
+                visits(&mut world, &[1, 0, 1]);
+            }
+            world.now += 60;
+            world.leave_on_old_machine(1);
+            if has_friend_heard {
+                world.visit(0);
+            }
+            if !is_new_machine_first {
+                world.restore(1);
+                world.confirm(1);
+            }
+            let notes = [world.write(0, "there"), world.write(1, "back")];
+            visits(&mut world, &[1, 0, 1]);
+            assert!(world.gateways[1].has(&notes[0].id) && world.gateways[0].has(&notes[1].id));
+        }
+    }
+}
+
+#[test]
+fn a_gateway_hears_by_mail_that_its_mailbox_was_turned_off_elsewhere() {
+    let mut world = World::new(16, 2);
+    world.back_up(1);
+    world.now += 60;
+    world.turn_off(1);
+    visits(&mut world, &[1, 0]);
+    world.restore(1);
+    world.settle(1);
+    let mailbox = world.gateways[1].mailbox(world.now);
+    assert!(mailbox.was_turned_off_elsewhere() && mailbox.relays_in_use().is_empty());
+    world.turn_on(1, &RELAYS[..2]);
+    assert!(!world.gateways[1].mailbox(world.now).was_turned_off_elsewhere());
 }

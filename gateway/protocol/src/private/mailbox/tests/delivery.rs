@@ -1,6 +1,6 @@
 //! Events arrive, whatever relays, clocks and restores do, and the status says where they are.
 
-use super::{visits, writes};
+use super::visits;
 use crate::{
     Event, hex,
     private::mailbox::{
@@ -72,7 +72,7 @@ fn relays_see_no_text_id_author_topic_or_endpoint() {
     secrets.extend(
         values.iter().flat_map(|value| [value[..8].to_vec(), hex::encode(&value[..8]).into()]),
     );
-    assert!(writes(&world) > 10);
+    assert!(world.writes() > 10);
     for event in &world.relay(0).received {
         let payload = data_encoding::BASE64.decode(event.content.as_bytes()).unwrap();
         let seen = [event.json().as_bytes(), &payload].concat();
@@ -205,8 +205,7 @@ fn an_expired_note_is_withdrawn() {
     let note = world.publish(0, Author::new(1).sign(world.now, 1, tags, "soon gone"));
     world.settle(0);
     world.now += 60;
-    // The store does this without a log entry.
-    world.gateways[0].disk.events.remove(&note.id);
+    world.gateways[0].remove(note.id);
     world.settle(0);
     assert!(world.parcel(0, 1, RELAYS[0]).unwrap().events.is_empty());
 }
@@ -217,7 +216,7 @@ fn a_replayed_letter_is_not_collected_again() {
     let note = world.write(0, "withdrawn by the operator");
     world.visit(0);
     let recorded = world.relay(0).events.clone();
-    world.gateways[0].disk.events.remove(&note.id);
+    world.gateways[0].remove(note.id);
     visits(&mut world, &[0, 1]);
     world.relay(0).events = recorded;
     world.relay(1).events.clear();
@@ -313,7 +312,7 @@ fn members_that_run_at_once_come_to_rest() {
             world.settle(at);
             world.now += 20;
         }
-        writes(world)
+        world.writes()
     };
     assert_eq!(run_an_hour(&mut world), run_an_hour(&mut world));
 }
@@ -327,7 +326,7 @@ fn neighbors_write_no_mail() {
     world.settle(0);
     assert_eq!(world.status(0, 1).state, MailState::Collected);
     visits(&mut world, &[0, 1]);
-    assert_eq!(writes(&world), 0);
+    assert_eq!(world.writes(), 0);
 }
 
 #[test]
@@ -337,7 +336,7 @@ fn a_neighbor_that_refuses_an_event_gets_it_by_mail_once() {
     world.connect(0, 1);
     world.write(0, "spam");
     world.settle(0);
-    assert_eq!((writes(&world), world.status(0, 1).state), (0, MailState::WaitingHere));
+    assert_eq!((world.writes(), world.status(0, 1).state), (0, MailState::WaitingHere));
     world.now += 60;
     for at in [0, 1, 0] {
         world.settle(at);

@@ -2,6 +2,8 @@
 
 mod consent;
 mod delivery;
+mod news;
+mod readable;
 mod removal;
 
 use super::simulator::world::World;
@@ -11,9 +13,4 @@ fn visits(world: &mut World, order: &[usize]) {
     for at in order {
         world.visit(*at);
     }
-}
-
-/// How many events the relays were sent.
-fn writes(world: &World) -> usize {
-    world.relays.values().map(|relay| relay.received.len()).sum()
 }

@@ -1,6 +1,6 @@
 //! Mail weakens no removal.
 
-use super::{visits, writes};
+use super::visits;
 use crate::private::{
     epochs::Command,
     mailbox::{
@@ -82,12 +82,12 @@ fn no_mail_passes_to_or_from_a_banned_member() {
 #[test]
 fn nothing_is_written_while_no_own_relay_can_be_read() {
     let mut world = World::new(3, 2);
-    world.turn_on(MEMBER, &RELAYS[2..]);
+    world.turn_on(MEMBER, &RELAYS[2..3]);
     world.meet(ADMIN, MEMBER);
     world.relay(2).mood = Mood::Down;
     world.write(MEMBER, "hello");
     world.settle(MEMBER);
-    assert_eq!((writes(&world), world.status(MEMBER, ADMIN).state), (0, MailState::WaitingHere));
+    assert_eq!((world.writes(), world.status(MEMBER, ADMIN).state), (0, MailState::WaitingHere));
 }
 
 #[test]
@@ -196,4 +196,126 @@ fn a_write_that_has_waited_through_a_sleep_is_not_sent() {
     let mailbox = world.gateways[MEMBER].mailbox(world.now);
     assert!(mailbox.may_write(&request, world.now));
     assert!(!mailbox.may_write(&request, world.now + 60));
+}
+
+#[test]
+fn no_confirmation_overrides_the_proof_of_a_newer_epoch() {
+    for at in [MEMBER, ADMIN] {
+        let mut world = World::new(13, 4);
+        world.back_up(at);
+        world.remove(REMOVED);
+        visits(&mut world, &[ADMIN, MEMBER, 3, ADMIN, MEMBER, 3]);
+        world.restore(at);
+        world.visit(at);
+        world.confirm(at);
+        assert_eq!(world.gateways[at].sending(), Sending::Paused);
+
+        let secret = world.write(at, "secret");
+        visits(&mut world, &[at, REMOVED, 3, at, REMOVED, 3]);
+        assert!(world.gateways[3].has(&secret.id) && !world.gateways[REMOVED].has(&secret.id));
+    }
+}
+
+#[test]
+fn a_newer_roster_of_the_same_epoch_proves_no_removal() {
+    let mut world = World::new(14, 3);
+    world.back_up(MEMBER);
+    world.command(Command::Renew);
+    visits(&mut world, &[ADMIN, MEMBER, ADMIN]);
+    world.restore(MEMBER);
+    world.visit(MEMBER);
+    world.confirm(MEMBER);
+    assert_eq!(world.gateways[MEMBER].sending(), Sending::Events);
+}
+
+#[test]
+fn a_restored_admin_finds_the_proof_in_its_notice_for_the_only_other_member() {
+    let mut world = World::new(15, 2);
+    world.back_up(ADMIN);
+    world.remove(MEMBER);
+    world.visit(ADMIN);
+    world.restore(ADMIN);
+    world.confirm(ADMIN);
+    let secret = world.write(ADMIN, "secret");
+    visits(&mut world, &[ADMIN, MEMBER, ADMIN, MEMBER]);
+    assert!(!world.gateways[MEMBER].has(&secret.id));
+}
+
+#[test]
+fn an_admin_whose_newer_rosters_are_lost_ends_the_pause_of_all() {
+    let mut world = World::new(16, 3);
+    world.back_up(ADMIN);
+    world.back_up(MEMBER);
+    for _ in 0..3 {
+        world.command(Command::Rotate { exclude: [].into(), grace: 0 });
+    }
+    visits(&mut world, &[ADMIN, MEMBER, ADMIN, MEMBER]);
+    // Only the headers in the boxes between these two are left.
+    let kept =
+        [(ADMIN, MEMBER), (MEMBER, ADMIN)].map(|(from, to)| world.box_keys(from, to).author());
+    for relay in world.relays.values_mut() {
+        relay.events.retain(|(author, _), _| kept.contains(author));
+    }
+    for at in [ADMIN, MEMBER] {
+        world.restore(at);
+        world.visit(at);
+        world.confirm(at);
+        assert_eq!(world.gateways[at].sending(), Sending::Paused);
+    }
+
+    world.discard_newer_rosters();
+    let note = world.write(MEMBER, "hello");
+    visits(&mut world, &[ADMIN, MEMBER, ADMIN]);
+    assert!(world.gateways[ADMIN].has(&note.id));
+}
+
+#[test]
+fn a_restored_writer_passes_its_proof_on_with_the_events_that_it_keeps() {
+    let mut world = World::new(17, 4);
+    let uninformed = 3;
+    world.back_up(MEMBER);
+    // The hand-over for the uninformed member then does not fit the backup.
+    world.command(Command::Renew);
+    visits(&mut world, &[ADMIN, uninformed]);
+    world.remove(REMOVED);
+    world.handshake(ADMIN, MEMBER);
+    let secret = world.write(MEMBER, "secret");
+    world.visit(MEMBER);
+    let of_admin = [(ADMIN, MEMBER), (MEMBER, ADMIN), (uninformed, MEMBER)]
+        .map(|(from, to)| world.box_keys(from, to).author());
+    for relay in world.relays.values_mut() {
+        relay.events.retain(|(author, _), _| !of_admin.contains(author));
+    }
+
+    world.restore(MEMBER);
+    visits(&mut world, &[MEMBER, uninformed, REMOVED]);
+    assert!(world.gateways[uninformed].has(&secret.id) && !world.gateways[REMOVED].has(&secret.id));
+}
+
+#[test]
+fn a_removal_waits_for_no_event() {
+    let mut world = World::new(18, 3);
+    world.write(ADMIN, &"x".repeat(500_000));
+    world.remove(REMOVED);
+    world.relay(1).has_ended = true;
+    // One of the writes may be the notice.
+    world.crash_after_writes(ADMIN, 2);
+    world.visit(MEMBER);
+    assert!(knows_removal(&world, MEMBER));
+}
+
+#[test]
+fn a_live_event_is_no_evidence_that_no_removal_waits() {
+    let mut world = World::new(19, 4);
+    world.settle(MEMBER);
+    world.now += 60;
+    // The relays withhold the admin's head from the subscription, and deliver a later one.
+    let running = world.gateways[MEMBER].mailbox.take();
+    world.remove(REMOVED);
+    world.visit(ADMIN);
+    world.gateways[MEMBER].mailbox = running;
+    world.visit(REMOVED);
+    let secret = world.write(MEMBER, "secret");
+    visits(&mut world, &[MEMBER, REMOVED]);
+    assert!(!world.gateways[REMOVED].has(&secret.id));
 }

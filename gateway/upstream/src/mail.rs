@@ -8,7 +8,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use nostr_gateway_pipeline::mail_relays::{LastCheck, MailConnection, MailRelays, RelayUse};
-use nostr_gateway_protocol::{Event, Filter, private::mailbox::RelayError};
+use nostr_gateway_protocol::{Event, Filter, PublicKey, private::mailbox::RelayError};
 use nostr_gateway_sys::tasks::Tasks;
 use tokio::sync::watch;
 
@@ -97,7 +97,7 @@ impl MailConnection for Connection {
                 match fetch.await.map_err(|error| unreachable(&error))? {
                     Answer::Complete { .. } => return Ok(events),
                     // A letter may be longer than the relay's read budget.
-                    Answer::Partial(Cause::Cut) if remove_slots(&mut filter, &events) => {}
+                    Answer::Partial(Cause::Cut) if remove_found(&mut filter, &events) => {}
                     Answer::Partial(cause) | Answer::Refused(cause) => {
                         return Err(refused(&cause.to_string()));
                     }
@@ -158,10 +158,26 @@ fn pages(filter: &Filter, max_events: Option<u64>) -> Vec<Filter> {
     slots.chunks(size.max(1)).map(page).collect()
 }
 
-/// Takes the slots of these events out of a filter. Returns whether it had any of them.
-fn remove_slots(filter: &mut Filter, events: &[Event]) -> bool {
+/// Takes what these events answer out of a filter: slots of one box, or boxes whose heads it selects. Returns whether
+/// it had any of them.
+fn remove_found(filter: &mut Filter, events: &[Event]) -> bool {
     let [(_, slots)] = filter.tags.as_mut_slice() else { return false };
+    let is_found = |author: Option<PublicKey>, slot: &str| {
+        let is_of_box = |event: &&Event| author.is_none_or(|author| event.pubkey == author);
+        events.iter().filter(is_of_box).any(|event| event.identifier() == Some(slot))
+    };
+
+    // The head of one box says nothing of the others, which may have a removal.
+    if let Some(authors) = filter.authors.as_mut().filter(|authors| authors.len() > 1) {
+        let count = authors.len();
+        authors.retain(|author| !slots.iter().all(|slot| is_found(Some(*author), slot)));
+        if authors.is_empty() {
+            slots.clear();
+        }
+        return authors.len() < count;
+    }
+
     let count = slots.len();
-    slots.retain(|slot| events.iter().all(|event| event.identifier() != Some(slot)));
+    slots.retain(|slot| !is_found(None, slot));
     slots.len() < count
 }

@@ -257,6 +257,25 @@ async fn mail_gets_all_slots_of_a_letter_that_exceeds_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn mail_gets_the_heads_of_all_boxes_although_the_answer_is_cut() {
+    let (gateway, tasks) = (Gateway::start().await, Tasks::new());
+    let text = "x".repeat(40_000);
+    let head = |_| events::event(&Keys::generate(), 30_078, &text, &[&["d", "s00"]], events::now());
+    let all = Vec::from_iter((0..40).map(head));
+    let authors = Vec::from_iter(all.iter().map(|head| head.pubkey.to_hex()));
+    let filter = json!({"kinds": [30_078], "authors": authors, "#d": ["s00"]}).to_string();
+
+    for is_named in [true, false] {
+        let relay = Relay::new(with_budget(is_named, Script::default()), &all);
+        let access = Access::new(gateway.setup.options.clone());
+        let remote = gateway.setup.relays.get(&relay.url());
+        let client = remote.connect(&access, Purpose::Stream, &tasks).await.ok().unwrap();
+        let found = MailConnection::fetch(&client, &Filter::parse(&filter).unwrap()).await;
+        assert_eq!(found.map(|events| events.len()), Ok(all.len()), "named: {is_named}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_known_budget_is_not_reached_again() {
     let gateway = Gateway::start().await;
     let first = heavy_notes(&Keys::generate());

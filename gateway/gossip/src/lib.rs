@@ -77,9 +77,9 @@ pub use discovery::method::{DiscoveryMethod, FoundBy, MethodStatus};
 pub use error::GossipError;
 pub use net::{connection_tracker::Path as PeerPath, log_filter::HideDroppedEndpoint};
 pub use private::{
-    MailReach, MailboxError, MailboxStatus, MemberList, MemberStatus, OpenInvite, PreviousTopics,
-    PrivateStatus, Readers, TopicMailbox, after_restore, identity_of, keep_left_topics,
-    saved_members,
+    Confirmation, MailReach, MailboxError, MailboxStatus, MemberList, MemberStatus, OpenInvite,
+    PreviousTopics, PrivateStatus, Readers, TopicMailbox, after_restore, identity_of,
+    keep_left_topics, saved_members,
 };
 pub use query::FollowCoverage;
 pub use start::StartGossip;

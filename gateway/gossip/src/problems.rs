@@ -58,12 +58,15 @@ fn failed(name: &TopicName, reason: Option<&str>) -> Problem {
 
 fn not_accepted(topic: &PrivateTopic) -> Option<Problem> {
     let name = topic.name();
-    let cause = topic.not_accepted()?.split(';').next()?;
+    let text = topic.not_accepted()?;
+    let (cause, _advice) = text.rsplit_once(';')?;
     let (severity, remedy) = if topic.is_probably_removed() {
         (
             Severity::Serious,
             "leave the topic, and ask an admin for a new invite; to see who refuses",
         )
+    } else if topic.is_said_to_be_removed() {
+        (Severity::Warning, "ask an admin whether that is true; to see the members")
     } else {
         (Severity::Warning, "an admin should remove the members that have left; to see who refuses")
     };
@@ -86,7 +89,7 @@ fn paused(name: &TopicName, pause: Pause) -> Problem {
         ),
         Pause::Outdated => (
             "this gateway has seen a newer list of members than it has now",
-            "wait until a member that is up to date is online",
+            "wait until a member that is up to date is online, or mails it",
             "members",
         ),
         Pause::Disputed => {

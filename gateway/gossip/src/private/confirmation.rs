@@ -9,7 +9,7 @@ use iroh::EndpointId;
 use nostr_gateway_pipeline::TopicProgress;
 use nostr_gateway_protocol::private::{
     MemberId,
-    epochs::{EpochId, Output},
+    epochs::{EpochId, Epochs, Output},
     mailbox::Contact,
 };
 use nostr_gateway_sys::clock::unix_now;
@@ -21,6 +21,17 @@ use super::{PrivateTopic, PrivateTopicError, member, removals::ChangeSource};
 const CONFIRMATIONS: usize = 2;
 /// The admin renews a roster after this time at the latest, whatever its own setting is.
 const RENEW_AFTER_S: u64 = 12 * 3_600;
+
+/// The operator's decision to go on. `M` identifies a member.
+pub struct Confirmation<M> {
+    /// The members to remove first, and those to keep although they were removed once.
+    pub remove: Vec<M>,
+    pub keep: Vec<M>,
+    /// The history is no longer waited for.
+    pub is_caught_up: bool,
+    /// An admin goes on although it has proof of newer rosters, because these are lost.
+    pub discards_newer: bool,
+}
 
 /// Why a private topic sends no events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +60,7 @@ impl Pause {
             }
             Self::Outdated => {
                 "sending is paused, because this gateway has seen a newer list of members than it has \
-                 now; it goes on when it meets a member that is up to date"
+                 now; it goes on when a member that is up to date is online, or mails that list"
             }
         }
     }
@@ -58,17 +69,25 @@ impl Pause {
 impl PrivateTopic {
     pub fn pause(&self) -> Option<Pause> {
         let epochs = self.epochs.load();
-        if epochs.is_unconfirmed() {
+        if self.proven_epoch(&epochs).is_some() {
+            Some(Pause::Outdated)
+        } else if epochs.is_unconfirmed() {
             Some(Pause::Unconfirmed)
         } else if !epochs.disputed().is_empty() {
             Some(Pause::Disputed)
-        } else if epochs.is_outdated() || self.keep.details().mailbox.proves_newer_roster(&epochs) {
+        } else if epochs.is_outdated() {
             Some(Pause::Outdated)
         } else if !self.is_recent() {
             Some(Pause::Expired)
         } else {
             None
         }
+    }
+
+    /// The number of a newer epoch of which this gateway has signed proof. Until it has that roster, it sends and signs
+    /// nothing, whatever is confirmed.
+    pub(super) fn proven_epoch(&self, epochs: &Epochs) -> Option<u64> {
+        epochs.proven_epoch().max(self.keep.details().mailbox.proven_epoch(epochs))
     }
 
     pub fn is_confirmed(&self) -> bool {
@@ -146,13 +165,23 @@ impl PrivateTopic {
     /// Applies the operator's decision to go on. The outputs are empty, unless it is refused.
     pub(super) async fn confirm(
         self: &Arc<Self>,
-        remove: BTreeSet<MemberId>,
-        keep: BTreeSet<MemberId>,
-        is_caught_up: bool,
+        decision: Confirmation<MemberId>,
     ) -> Result<Vec<Output>, PrivateTopicError> {
+        let Confirmation { remove, keep, is_caught_up, discards_newer } = decision;
+        let (remove, keep) = (BTreeSet::from_iter(remove), BTreeSet::from_iter(keep));
+
+        // A proof may wait at the relays. Direct connections must not get events before it is read.
+        if let Some(mailbox) = self.mailbox().filter(|_| !self.is_confirmed()) {
+            mailbox.check().await;
+        }
+
+        let lost_epoch = self.proven_epoch(&self.epochs.load()).filter(|_| discards_newer);
         let outputs = self
-            .change(ChangeSource::Command, move |epochs, moment| {
-                epochs.confirm(remove, &keep, moment)
+            .change_despite_proof(lost_epoch, ChangeSource::Command, move |epochs, moment| {
+                match lost_epoch {
+                    Some(lost_epoch) => epochs.confirm_beyond(lost_epoch, remove, &keep, moment),
+                    None => epochs.confirm(remove, &keep, moment),
+                }
             })
             .await?;
         if outputs.is_empty() {
@@ -161,10 +190,7 @@ impl PrivateTopic {
             if is_caught_up || self.others().is_empty() {
                 self.keep.details().is_catching_up = false;
             }
-            self.disputes.lock().clear();
-            if let Some(mailbox) = self.mailbox() {
-                mailbox.confirm_roster();
-            }
+            self.keep.details().disputes.clear();
             self.report_progress();
             self.changed.notify_one();
             self.save_details().await?;
@@ -175,7 +201,11 @@ impl PrivateTopic {
     /// Whether this gateway, as an admin, has members to add to the roster. Only listed ones can confirm it.
     pub(super) fn must_list(&self) -> bool {
         let epochs = self.epochs.load();
-        epochs.is_admin() && !epochs.is_unconfirmed() && epochs.admitted().next().is_some()
+        self.may_sign(&epochs) && epochs.admitted().next().is_some()
+    }
+
+    pub(super) fn may_sign(&self, epochs: &Epochs) -> bool {
+        epochs.is_admin() && !epochs.is_unconfirmed() && self.proven_epoch(epochs).is_none()
     }
 
     /// When the roster expires, in Unix seconds. `None` if there is none, or no limit.
@@ -215,7 +245,7 @@ impl PrivateTopic {
     /// When this gateway, as an admin, should sign the roster again, in Unix seconds.
     pub fn renew_at(&self) -> Option<u64> {
         let epochs = self.epochs.load();
-        if !epochs.is_admin() || epochs.is_unconfirmed() {
+        if !self.may_sign(&epochs) {
             return None;
         }
         let issued_at = epochs.roster()?.header().issued_at;

@@ -15,6 +15,11 @@ pub enum PrivateTopicError {
     SecretHere,
     #[error("the topic's secret, possibly with its admin key, is missing and would be given up")]
     SecretAway,
+    #[error(
+        "this gateway has seen a newer list of members than it has now, and signs none until it gets that \
+         from a member; if it is lost for good, run `topic confirm --discard-newer`"
+    )]
+    Outdated,
     #[error("this gateway has left the topic")]
     Left,
     #[error("the gateway is stopping")]

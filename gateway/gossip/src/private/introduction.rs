@@ -1,5 +1,6 @@
 //! Exchanges what members know of the people in a topic: the authors that write from each gateway, its readers, and
-//! the names that the admin has given. It also carries the cards and reports of the mailbox.
+//! the names that the admin has given. It also carries the cards and reports of the mailbox, which in turn mails the
+//! rest to members that are never online together.
 //!
 //! The stream begins with a tag of its own, so earlier releases take it for an unknown topic.
 
@@ -23,8 +24,16 @@ use super::{
 
 const MAX_BYTES: usize = 512 << 10;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Introduction {
+    #[serde(flatten)]
+    people: People,
+    #[serde(flatten)]
+    mail: mailbox::Introduction,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct People {
     writers: Vec<PublicKey>,
     names: Names,
     /// The ids of members that the sender knows as excluded.
@@ -32,8 +41,6 @@ struct Introduction {
     /// `None` from earlier releases, and during a pause.
     #[serde(default)]
     readers: Option<Readers>,
-    #[serde(flatten)]
-    mail: mailbox::Introduction,
 }
 
 pub(super) async fn initiate(
@@ -62,21 +69,17 @@ pub(super) async fn exchange(
         return Err(HandshakeError::Unknown);
     }
     let mailbox = topic.mailbox();
-    let mut local = topic.introduction();
-    if let Some(mailbox) = &mailbox {
-        local.mail = mailbox.introduce(peer).await;
-    }
+    let (people, mail) = match &mailbox {
+        Some(mailbox) => mailbox.introduce(peer).await,
+        None => (topic.people(), mailbox::Introduction::default()),
+    };
+    let local = Introduction { people, mail };
     send.write_all(&serde_json::to_vec(&local).map_err(broken)?).await.map_err(broken)?;
     send.finish().map_err(broken)?;
     let bytes = receive.read_to_end(MAX_BYTES).await.map_err(broken)?;
     let remote: Introduction =
         serde_json::from_slice(&bytes).map_err(|_| HandshakeError::Malformed)?;
-    if topic.is_admin() {
-        topic.record_disputes(peer, &remote.disputed);
-    }
-    topic.record_people(peer, remote.writers, remote.readers);
-    topic.report_room();
-    topic.take_names(remote.names);
+    topic.take_people(peer, remote.people);
     if let Some(mailbox) = &mailbox {
         mailbox.on_introduced(peer, &local.mail, &remote.mail);
     }
@@ -85,24 +88,39 @@ pub(super) async fn exchange(
 
 impl PrivateTopic {
     /// During a pause it names no people, because the peer may have been removed.
-    fn introduction(&self) -> Introduction {
+    pub(super) fn people(&self) -> People {
         let disputed = self.epochs.load().disputed().iter().map(MemberId::to_string).collect();
         if !self.is_confirmed() {
-            return Introduction { disputed, ..Introduction::default() };
+            return People { disputed, ..People::default() };
         }
         let readers = Some(self.own_readers());
         let details = self.keep.details();
         let writers = details.writers.get(&self.me.to_string()).cloned().unwrap_or_default();
         let names = details.names.clone();
-        Introduction { writers, names, disputed, readers, ..Introduction::default() }
+        People { writers, names, disputed, readers }
+    }
+
+    /// Records what a member has said, in a meeting or by mail.
+    pub(super) fn take_people(&self, peer: MemberId, people: People) {
+        if self.is_admin() {
+            self.record_disputes(peer, &people.disputed);
+        }
+        self.record_people(peer, people.writers, people.readers);
+        self.report_room();
+        self.take_names(people.names);
     }
 
     /// Records which present members a peer knows as excluded, so that the admin can decide about them.
     fn record_disputes(&self, peer: MemberId, disputed: &BTreeSet<String>) {
-        let mut members = self.epochs.load().members();
-        members.retain(|id| disputed.contains(&id.to_string()));
-        let previous = self.disputes.lock().insert(peer, members.clone());
-        if !members.is_empty() && previous != Some(members) {
+        let present = self.epochs.load().members().iter().map(MemberId::to_string).collect();
+        let members = disputed & &present;
+        let previous = self.keep.details().disputes.insert(peer.to_string(), members.clone());
+        if previous.unwrap_or_default() == members {
+            return;
+        }
+
+        self.unsaved.notify_one();
+        if !members.is_empty() {
             tracing::warn!(
                 topic = %self.name(),
                 "a member has paused, because it says that a removed one is listed again; \

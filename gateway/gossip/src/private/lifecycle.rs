@@ -14,6 +14,7 @@ use nostr_gateway_protocol::{
         admin_key::AdminKey,
         epochs::{Command, Epochs, Input, Output, Refusal},
         invite::{Invite, Peer, is_meant_as_invite},
+        mailbox::Mailbox,
         roster::Uses,
     },
     topic_link::TopicLink,
@@ -22,7 +23,7 @@ use nostr_gateway_sys::clock::unix_now;
 use zeroize::Zeroizing;
 
 use super::{
-    MemberList, member,
+    Confirmation, MemberList, member,
     persistence::{self, Details, TopicPersistence},
     removals::ChangeSource,
     state::{PrivateStatus, PrivateTopic, with_moment},
@@ -214,13 +215,21 @@ impl Membership {
     pub async fn confirm(
         &self,
         name: &TopicName,
-        remove: &[String],
-        keep: &[String],
-        is_caught_up: bool,
+        decision: Confirmation<String>,
     ) -> Result<(), TopicError> {
         let private_topic = self.private_topic(name)?;
         private_topic.publishes_in().ok_or(TopicError::NotAdmitted)?;
-        check(private_topic.confirm(member_ids(remove)?, member_ids(keep)?, is_caught_up).await?)
+        if decision.discards_newer && !private_topic.is_admin() {
+            return Err(Refusal::NotAdmin.into());
+        }
+
+        let decision = Confirmation {
+            remove: member_ids(&decision.remove)?.into_iter().collect(),
+            keep: member_ids(&decision.keep)?.into_iter().collect(),
+            is_caught_up: decision.is_caught_up,
+            discards_newer: decision.discards_newer,
+        };
+        check(private_topic.confirm(decision).await?)
     }
 
     /// # Errors
@@ -289,7 +298,7 @@ impl Membership {
         // topic's tasks may take a while to stop.
         let forgotten = private_topic.keep().forget_secrets().await;
         if let Some(mailbox) = private_topic.mailbox() {
-            mailbox.close().await;
+            mailbox.close(Mailbox::leave).await;
         }
         self.private_registry.remove(name);
         self.private.set_joined(name, false);

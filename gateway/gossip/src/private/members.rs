@@ -30,6 +30,8 @@ pub struct MemberList {
     pub open_invites: Vec<OpenInvite>,
     /// Why this gateway is probably no longer a member, if members refuse it.
     pub not_accepted: Option<String>,
+    /// This gateway has signed proof of a newer list of members. No confirmation ends that pause.
+    pub is_outdated: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
@@ -60,6 +62,9 @@ pub struct MemberStatus {
     /// It is online, and does not accept this gateway.
     #[serde(default)]
     pub refuses: bool,
+    /// Its mailbox has said farewell.
+    #[serde(default)]
+    pub has_left: bool,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -115,7 +120,7 @@ impl PrivateTopic {
     ) -> MemberList {
         let epochs = self.epochs.load();
         let details = self.keep.details().clone();
-        let disputed = self.disputed_members(&epochs);
+        let disputed = disputed_members(&epochs, &details);
         let view = MemberView {
             topic: self,
             epochs: &epochs,
@@ -137,20 +142,22 @@ impl PrivateTopic {
             members: members.into_iter().map(|member| view.status(member)).collect(),
             removals: view.removals(),
             open_invites: open_invites(&epochs, &details),
-            not_accepted: self.not_accepted().map(str::to_owned),
+            not_accepted: self.not_accepted(),
+            is_outdated: self.proven_epoch(&epochs).is_some(),
         }
     }
+}
 
-    /// The members that this gateway, or another present member, knows as removed.
-    fn disputed_members(&self, epochs: &Epochs) -> BTreeSet<MemberId> {
-        let mut disputed = epochs.disputed();
-        for (reporter, members) in self.disputes.lock().iter() {
-            if epochs.is_member(*reporter) {
-                disputed.extend(members);
-            }
+/// The members that this gateway, or another present member, knows as removed.
+fn disputed_members(epochs: &Epochs, details: &Details) -> BTreeSet<MemberId> {
+    let parse = |id: &String| hex::decode(id).map(MemberId);
+    let mut disputed = epochs.disputed();
+    for (reporter, members) in &details.disputes {
+        if parse(reporter).is_some_and(|reporter| epochs.is_member(reporter)) {
+            disputed.extend(members.iter().filter_map(parse));
         }
-        disputed
     }
+    disputed
 }
 
 /// What is known about the members at one moment.
@@ -196,6 +203,7 @@ impl MemberView<'_> {
             disputed: self.disputed.contains(&member),
             readers,
             refuses: !online && topic.refusals.lock().is_refused_by(member),
+            has_left: !online && details.mailbox.has_left(member),
             id,
         }
     }

@@ -47,7 +47,7 @@ use iroh::EndpointId;
 use nostr_gateway_protocol::private::MemberId;
 
 pub use actor::PrivateTopicActor;
-pub use confirmation::Pause;
+pub use confirmation::{Confirmation, Pause};
 pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
 pub use handshake::{initiate, respond};

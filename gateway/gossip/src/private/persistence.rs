@@ -1,6 +1,9 @@
 //! Persistence of private topics: their secrets in the secret store, the rest in the database.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use nostr_gateway_pipeline::{SavedPrivateTopic, Secret, SecretError, SecretStore, TopicStore};
 use nostr_gateway_protocol::{
@@ -30,6 +33,8 @@ pub struct Details {
     pub writers: BTreeMap<String, Vec<PublicKey>>,
     /// Who else reads at each member, by its own report.
     pub readers: BTreeMap<String, Readers>,
+    /// For an admin: the members that each member says were excluded.
+    pub disputes: BTreeMap<String, BTreeSet<String>>,
     pub names: Names,
     /// The names for the holders of invites, by the public keys of these.
     pub invited: BTreeMap<String, String>,

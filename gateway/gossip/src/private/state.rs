@@ -1,7 +1,7 @@
 //! The state of one private topic: its members and the secrets of its epochs.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, OnceLock, Weak},
 };
 
@@ -48,8 +48,6 @@ pub struct PrivateTopic {
     tasks: Tasks,
     /// The members that have given their proof in this run.
     pub(super) met: parking_lot::Mutex<BTreeSet<MemberId>>,
-    /// For an admin: the members that each member says were excluded.
-    pub(super) disputes: parking_lot::Mutex<BTreeMap<MemberId, BTreeSet<MemberId>>>,
     pub(super) refusals: parking_lot::Mutex<Refusals>,
     /// Set once the topic's tasks run.
     pub(super) mailbox: OnceLock<Weak<TopicMailbox>>,
@@ -124,7 +122,6 @@ impl PrivateTopic {
             tasks,
             changed: Notify::new(),
             met: Default::default(),
-            disputes: Default::default(),
             refusals: Default::default(),
             mailbox: OnceLock::new(),
             topics,
@@ -285,13 +282,23 @@ impl PrivateTopic {
         source: ChangeSource,
         step: impl Step,
     ) -> Result<Vec<Output>, PrivateTopicError> {
+        self.change_despite_proof(None, source, step).await
+    }
+
+    /// Like [`Self::change`]. A command may sign a roster only if no later epoch than `lost_epoch` is proven.
+    pub(super) async fn change_despite_proof(
+        self: &Arc<Self>,
+        lost_epoch: Option<u64>,
+        source: ChangeSource,
+        step: impl Step,
+    ) -> Result<Vec<Output>, PrivateTopicError> {
         // A separate task completes the step even if the caller is cancelled. Otherwise the state on disk,
         // the state in memory and the swarms could differ, or a caller that is not polled could hold the
         // lock.
         let (done, stepped) = oneshot::channel();
         let own = self.clone();
         self.tasks.spawn("step of a private topic", async move {
-            let outputs = own.step_now(step, source).await;
+            let outputs = own.step_now(step, source, lost_epoch).await;
             let _ = done.send(outputs.map(|outputs| own.wake(outputs, source)));
         });
         stepped.await.unwrap_or(Err(PrivateTopicError::Stopping))
@@ -325,6 +332,7 @@ impl PrivateTopic {
         &self,
         step: impl Step,
         source: ChangeSource,
+        lost_epoch: Option<u64>,
     ) -> Result<Vec<Output>, PrivateTopicError> {
         let left = self.turn.lock().await;
         if *left {
@@ -334,6 +342,14 @@ impl PrivateTopic {
         let before = self.epochs.load_full();
         let mut next = Epochs::clone(&before);
         let mut outputs = with_moment(|moment| step(&mut next, moment));
+
+        // The new roster could outrank the proven one, and bring a removed member back.
+        let has_signed =
+            source == ChangeSource::Command && next.position().hash != before.position().hash;
+        if has_signed && self.proven_epoch(&before) > lost_epoch {
+            return Err(PrivateTopicError::Outdated);
+        }
+
         if outputs.contains(&Output::Persist) {
             let is_named = self.name_members(&next, next.admitted(), Default::default());
             self.save_with_removals(&next, &before, source).await?;
@@ -381,7 +397,7 @@ impl PrivateTopic {
     /// Returns the input for a rotation policy, or `None` without the admin's key.
     pub fn rotation_query(&self, now: u64) -> Option<RotationQuery> {
         let epochs = self.epochs.load();
-        let roster = epochs.roster().filter(|_| epochs.is_admin() && !epochs.is_unconfirmed())?;
+        let roster = epochs.roster().filter(|_| self.may_sign(&epochs))?;
         let seen = self.keep.seen();
         let members = epochs.members().into_iter().map(|id| RotationMember {
             id: id.to_string(),

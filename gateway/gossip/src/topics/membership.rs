@@ -90,6 +90,8 @@ pub enum TopicError {
         "the members are not confirmed; check them with `topic members`, and run `topic confirm`"
     )]
     Unconfirmed,
+    #[error("{}", PrivateTopicError::Outdated)]
+    Outdated,
     #[error(
         "no member has answered; one that runs a version after 0.2.0 must be online. Ask for its \
          `topic link global`, and add --link"
@@ -150,6 +152,7 @@ impl From<PrivateTopicError> for TopicError {
             PrivateTopicError::AdminKeyHere => Self::AdminKeyHere,
             PrivateTopicError::SecretHere => Self::SecretHere,
             PrivateTopicError::SecretAway => Self::SecretAway,
+            PrivateTopicError::Outdated => Self::Outdated,
             PrivateTopicError::Left => Self::Left,
             PrivateTopicError::Stopping => Self::Stopping,
         }

@@ -180,7 +180,7 @@ impl TopicState {
     }
 
     /// See [`PrivateTopic::not_accepted`].
-    pub fn not_accepted(&self) -> Option<&'static str> {
+    pub fn not_accepted(&self) -> Option<String> {
         self.private_topic.as_ref()?.not_accepted()
     }
 
@@ -480,7 +480,7 @@ impl TopicState {
             state: known.phase(self.joining_since),
             reason: None,
             paused: self.pause().map(|pause| pause.text().to_owned()),
-            not_accepted: self.not_accepted().map(str::to_owned),
+            not_accepted: self.not_accepted(),
             neighbors,
             first_neighbor_ms: known.first_neighbor.map(millis),
             steps: known.steps(),

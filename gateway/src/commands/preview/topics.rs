@@ -117,9 +117,11 @@ impl Irreversible for TopicLeave {
 
         let action =
             format!("deletes the secrets of the private topic {name}; its events stay stored");
-        let notes = withdrawn_mail(counter, name).await.into_iter().chain(unsent).collect();
-        Ok(Preview { notes, ..Preview::of(action) }
+        let mail = uncollected_mail(counter, name).await;
+        let has_sent_mail = mail.iter().any(|member| member.mail.events > member.mail.events_here);
+        Ok(Preview { notes: unsent.into_iter().collect(), ..Preview::of(action) }
             .events(private_events(counter, name).await?)
+            .note_if(has_sent_mail, "the mail that is at relays stays there for up to 30 days")
             .note_if(status.is_admin, "its admin key is deleted, too")
             .note("joining again needs a new invite"))
     }
@@ -180,6 +182,10 @@ impl Irreversible for TopicConfirm {
                 .note_if(
                     !self.remove.is_empty(),
                     format!("first it removes {removed}; {ENDS_INVITES}"),
+                )
+                .note_if(
+                    self.discard_newer,
+                    "it replaces any newer list, so a member that only that has removed gets all events again",
                 );
         if !self.share_answers {
             return Ok(preview);

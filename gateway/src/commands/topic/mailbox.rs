@@ -11,12 +11,16 @@ use super::{member_list::Members, name};
 use crate::{
     commands::{
         Audited, Command, CommandError, Context,
-        format::{escaped, joined, plain},
+        format::{ago, escaped, joined, plain},
+        proxy::ANY_RELAY,
     },
     gossip::{MailReach, MailboxStatus},
     page::Role,
     plural::pluralize,
-    protocol::{TopicName, input, private::mailbox::RelayFailure},
+    protocol::{
+        TopicName, input,
+        private::mailbox::{IncomingMail, MemberMail, RelayFailure},
+    },
 };
 
 const DISCLOSURE: &str = "\
@@ -59,6 +63,12 @@ impl Command for TopicMailbox {
     const NAME: &str = "topic_mailbox";
     type Reply = MailboxReply;
 
+    fn new_relays(&self) -> Vec<String> {
+        // Mail also goes to the relays of the other members.
+        let others = (!self.relays.is_empty()).then(|| ANY_RELAY.to_owned());
+        self.relays.iter().cloned().chain(others).collect()
+    }
+
     async fn run(&self, gateway: &Context) -> Result<MailboxReply, CommandError> {
         let mailbox = gateway.gossip()?.mailbox(&self.name)?;
         let mut not_emptied = Vec::new();
@@ -94,7 +104,7 @@ impl Command for TopicMailbox {
     fn text(&self, reply: &MailboxReply) -> String {
         let mut lines = text(&reply.status);
         lines.extend(reply.paused.iter().map(|why| format!("{why}\n")));
-        lines += &withdrawn_text(&reply.uncollected, &BTreeSet::new());
+        lines += &withdrawn_text(&reply.uncollected, |mail| mail.events, &BTreeSet::new());
         for RelayFailure { relay, error } in &reply.not_emptied {
             lines += &format!(
                 "warning: mail may be left at {relay} for up to 30 days, and members may go on writing there, \
@@ -127,6 +137,7 @@ pub(super) fn text(status: &MailboxStatus) -> String {
     }
     for reach in &status.members {
         lines.push(format!("mail for {}: {}", plain(&reach.name), escaped(&reach.text)));
+        lines.push(format!("mail from {}: {}", plain(&reach.name), completeness(reach.incoming)));
     }
     if !status.members.is_empty() && status.members_without > 0 {
         let members = pluralize(status.members_without as u64, "member has", "members have");
@@ -139,17 +150,42 @@ pub(super) fn text(status: &MailboxStatus) -> String {
     lines.join("\n") + "\n"
 }
 
+fn completeness(incoming: IncomingMail) -> String {
+    let complete = match incoming.complete_until {
+        Some(at) => format!("complete up to {}", ago(Some(at))),
+        None => "not known to be complete yet".to_owned(),
+    };
+    if incoming.is_partial {
+        format!("more is to come when it runs again; {complete}")
+    } else {
+        complete
+    }
+}
+
 /// The members that have not collected all events. None if that cannot be read, or the topic has no mailbox.
 pub async fn uncollected_mail(gateway: &Context, name: &TopicName) -> Vec<MailReach> {
     let members = Members::read(gateway, name).await;
     members.map(|members| members.mailbox.uncollected()).unwrap_or_default()
 }
 
-/// Warns of the mail that is withdrawn, and of these and other members that may not know of a removal.
-pub(super) fn withdrawn_text(uncollected: &[MailReach], uninformed: &BTreeSet<String>) -> String {
+/// The members for which something is at no relay, after the mailbox has sent what it can.
+pub(super) async fn send_last_mail(gateway: &Context, name: &TopicName) -> Vec<MailReach> {
+    if let Ok(Ok(mailbox)) = gateway.gossip().map(|gossip| gossip.mailbox(name)) {
+        mailbox.prepare_leaving().await;
+    }
+    let members = Members::read(gateway, name).await;
+    members.map(|members| members.mailbox.unsent()).unwrap_or_default()
+}
+
+/// Warns of the events that members will not get, and of these and other members that may not know of a removal.
+pub(super) fn withdrawn_text(
+    uncollected: &[MailReach],
+    lost_events: fn(&MemberMail) -> usize,
+    uninformed: &BTreeSet<String>,
+) -> String {
     let mut text = String::new();
-    for reach in uncollected.iter().filter(|reach| reach.mail.events > 0) {
-        let events = pluralize(reach.mail.events as u64, "event", "events");
+    for reach in uncollected.iter().filter(|reach| lost_events(&reach.mail) > 0) {
+        let events = pluralize(lost_events(&reach.mail) as u64, "event", "events");
         let name = plain(&reach.name);
         text += &format!(
             "warning: {name} had not collected {events}, and gets no more mail from here\n"

@@ -203,6 +203,12 @@ impl Members {
     /// The `topic confirm` commands that end a dispute, or the pause of an admin.
     fn confirmation_advice(&self) -> String {
         let confirm = format!("nostr-gateway topic confirm {}", self.name.quoted());
+        if self.list.is_admin && self.list.is_outdated {
+            return format!(
+                "if no member has the newer list any more: {confirm} --discard-newer\n"
+            );
+        }
+
         let is_paused_admin = self.list.is_admin && self.list.paused.is_some();
         let mut lines = Vec::new();
         for member in &self.list.members {
@@ -229,6 +235,8 @@ fn row(member: &MemberStatus) -> Vec<String> {
         "this gateway".to_owned()
     } else if member.online {
         "online".to_owned()
+    } else if member.has_left {
+        "has left".to_owned()
     } else if member.refuses {
         "refuses this gateway".to_owned()
     } else {

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{member_list::Members, name};
 use crate::{
     commands::{Audited, Command, CommandError, Context},
-    gossip::MemberStatus,
+    gossip::{Confirmation, MemberStatus},
     page::Role,
     protocol::TopicName,
 };
@@ -103,6 +103,11 @@ pub struct TopicConfirm {
     #[arg(long)]
     #[serde(default)]
     pub share_answers: bool,
+    /// As an admin, go on although this gateway has seen a newer list of members, because that is lost for good. A
+    /// member that it had removed gets new notes again, unless you name it with --remove
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub discard_newer: bool,
 }
 
 impl Command for TopicConfirm {
@@ -132,11 +137,14 @@ impl Command for TopicConfirm {
                 member.name.as_ref().unwrap_or(&member.short_id)
             )));
         }
-        gateway
-            .gossip()?
-            .membership()
-            .confirm(&self.name, &remove, &keep, self.share_answers)
-            .await?;
+
+        let decision = Confirmation {
+            remove: remove.clone(),
+            keep,
+            is_caught_up: self.share_answers,
+            discards_newer: self.discard_newer,
+        };
+        gateway.gossip()?.membership().confirm(&self.name, decision).await?;
         members.after_change(gateway, &remove).await
     }
 
@@ -149,6 +157,12 @@ impl Command for TopicConfirm {
     }
 
     fn text(&self, reply: &Members) -> String {
+        if reply.list.is_outdated {
+            return format!(
+                "these members are not the newest, so the pause goes on:\n{}",
+                reply.text()
+            );
+        }
         format!("going on with these members:\n{}", reply.text())
     }
 }

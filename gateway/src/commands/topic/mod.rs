@@ -72,7 +72,9 @@ pub const ALL: &[Entry] = &[
     entry::<TopicRotate>("`name` [`exclude`: list of endpoint ids, `grace_s`]"),
     entry::<TopicMembers>("`name`"),
     entry::<TopicRemove>("`name`, `member`"),
-    entry::<TopicConfirm>("`name` [`remove`, `keep`: lists of members, `share_answers`: true]"),
+    entry::<TopicConfirm>(
+        "`name` [`remove`, `keep`: lists of members, `share_answers`, `discard_newer`: true]",
+    ),
     entry::<TopicMailbox>("`name` [`relays`: list of URLs, `off`: true]"),
     entry::<TopicImportAdmin>("`key` [`link`, `as`]"),
     entry::<TopicAllow>("`name`, `origin`"),
@@ -244,7 +246,7 @@ pub struct Left {
     name: TopicName,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     revoked_guests: Vec<String>,
-    /// The members whose mail was withdrawn before they collected it.
+    /// The members for which some mail has reached no relay.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     uncollected: Vec<MailReach>,
     /// The members that may not have heard of a removal.
@@ -257,7 +259,7 @@ impl Command for TopicLeave {
     type Reply = Left;
 
     async fn run(&self, gateway: &Context) -> Result<Left, CommandError> {
-        let uncollected = uncollected_mail(gateway, &self.name).await;
+        let uncollected = mailbox::send_last_mail(gateway, &self.name).await;
         let members = Members::read(gateway, &self.name).await;
         let removals = members.map(|members| members.list.removals).unwrap_or_default();
         let uninformed = removals.into_iter().flat_map(|removal| removal.uninformed).collect();
@@ -279,7 +281,7 @@ impl Command for TopicLeave {
         format!(
             "left {name}\n{}{}",
             String::from_iter(guests),
-            mailbox::withdrawn_text(uncollected, uninformed)
+            mailbox::withdrawn_text(uncollected, |mail| mail.events_here, uninformed)
         )
     }
 }

@@ -3,12 +3,18 @@ import { command } from "./api.js";
 import { region } from "./dom.js";
 import { plural } from "./format.js";
 import { preview } from "./preview.js";
-import { bdi, button, card, code, confirm, field, messageOf, muted, notice, p, row, toast } from "./widgets.js";
+import { bdi, button, card, code, confirm, field, messageOf, muted, notice, p, row, time, toast } from "./widgets.js";
 
 const DISCLOSURE = [
 	"Your relays and those of the other members cannot read the mail. They learn IP addresses, times, sizes, and who exchanges mail with whom.",
 	"Anyone who records it, and later steals the identity of one of the two members, can read it, with deleted notes.",
 	"Joining still needs a direct connection. So does telling one member that this mailbox is on.",
+];
+
+/** @param {Reply.IncomingMail} incoming */
+const completeness = ({ complete_until, is_partial }) => [
+	is_partial && "more is to come when it runs again; ",
+	complete_until ? ["complete up to ", time(complete_until)] : "not known to be complete yet",
 ];
 
 /** @type {(name: string, refresh: Refresh) => { element: HTMLElement, show: (status: Reply.MailboxStatus) => void }} */
@@ -49,12 +55,16 @@ export function mailboxCard(name, refresh) {
 		const { relays, failures, members, members_without, is_safe_to_stop, summary } = status;
 		if (relays.length === 0)
 			return [
+				status.was_turned_off_elsewhere && notice("warn", messageOf(summary), "."),
 				muted("For members who are never online together: sealed notes wait at ordinary relays."),
 				row(button("Turn on", () => choose([]), { about: "the mailbox" })),
 			];
 		return [
 			notice(is_safe_to_stop ? "" : "warn", messageOf(summary), "."),
-			members.map((reach) => p(bdi(reach.name), ": ", reach.text)),
+			members.map((reach) => [
+				p(bdi(reach.name), ": ", reach.text),
+				muted("Mail from ", bdi(reach.name), ": ", completeness(reach.incoming)),
+			]),
 			members.length > 0 &&
 				members_without > 0 &&
 				muted(`${plural(members_without, "member has", "members have")} no mailbox.`),

@@ -55,6 +55,13 @@ function endingInvites(invites) {
 	);
 }
 
+/** @param {Reply.MemberStatus} member */
+function absence({ has_left, refuses, last_seen }) {
+	if (has_left) return "Has left";
+	if (refuses) return "Refuses this gateway";
+	return last_seen ? ["Last seen ", time(last_seen)] : "Not seen yet";
+}
+
 /** @type {(context: Context, top: HTMLElement, side: HTMLElement) => Refresh} */
 export function showMembers({ argument: name, refresh }, top, side) {
 	/** @type {RunMemberCommand} */
@@ -106,7 +113,9 @@ export function showMembers({ argument: name, refresh }, top, side) {
 							messageOf(state.paused?.split(";")[0] ?? "A member says that a removed one is listed again"),
 							".",
 						),
-						button("Go on with these members", () => goOn(state)),
+						state.is_outdated
+							? muted("Sending goes on when a member that is up to date is online, or mails that list.")
+							: button("Go on with these members", () => goOn(state)),
 					]
 				: state.catching_up && [
 						notice("warn", "This topic is catching up. Answers to unknown notes wait."),
@@ -146,11 +155,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 					muted(
 						member.online
 							? "Online"
-							: member.refuses
-								? "Refuses this gateway"
-								: member.last_seen
-									? ["Last seen ", time(member.last_seen)]
-									: "Not seen yet",
+							: absence(member),
 						` · ${member.has_secret ? "has" : "may lack"} the current secret`,
 					),
 				member.writers.map((npub) => p(person(publicKey(npub)))),

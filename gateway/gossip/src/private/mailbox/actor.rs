@@ -88,7 +88,10 @@ impl TopicMailbox {
 
     async fn do_tasks(self: &Arc<Self>) -> Result<(), PrivateTopicError> {
         self.load_log_if_cheap().await?;
+        self.exchange_people();
         while let Some(task) = self.with(|machine, context| machine.next_task(context.now)) {
+            // A letter's introduction counts before its events: it says who writes, and who reads.
+            self.exchange_people();
             match task {
                 Task::Apply(letter, input) => {
                     // A refusal needs no answer: the member hears of this gateway's roster with the next letter.
@@ -100,6 +103,7 @@ impl TopicMailbox {
                 Task::Load(draft) => self.load(*draft).await?,
             }
         }
+        self.exchange_people();
         self.confirm_collected().await;
         Ok(())
     }

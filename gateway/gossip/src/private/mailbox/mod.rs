@@ -38,7 +38,7 @@ use tokio::{
 pub use operations::MailboxError;
 pub use status::{MailReach, MailboxStatus};
 
-use super::{Pause, PrivateTopic, state::with_moment};
+use super::{Pause, PrivateTopic, introduction::People, state::with_moment};
 use crate::{net::stack::StackHandle, sync::SyncContext, topics::state::TopicState};
 use neighbors::Neighbors;
 
@@ -129,10 +129,11 @@ impl TopicMailbox {
             work(&mut machine, context)
         });
         if self.topic.keep.details().mailbox != *machine.saved() {
-            let pause = self.topic.pause();
+            let standing = || (self.topic.pause(), self.topic.removal_notice());
+            let before = standing();
             self.topic.keep.details().mailbox = machine.saved().clone();
             self.topic.unsaved.notify_one();
-            if self.topic.pause() != pause {
+            if standing() != before {
                 self.topic.report_progress();
                 self.topic.changed.notify_one();
             }
@@ -151,8 +152,24 @@ impl TopicMailbox {
         self.change(|machine, _| machine.fetch_again());
     }
 
-    pub(super) fn confirm_roster(&self) {
-        self.change(|machine, _| machine.confirm_roster());
+    /// Tells the state machine what this gateway would say in an introduction now, and returns that.
+    fn set_people(&self, machine: &mut Mailbox) -> People {
+        let people = self.topic.people();
+        machine.set_people(&serde_json::to_vec(&people).expect("its keys are text"));
+        people
+    }
+
+    /// Exchanges introductions with the state machine. It must not save that it has one before that is recorded.
+    fn exchange_people(&self) {
+        self.with(|machine, _| {
+            for (member, json) in machine.take_people() {
+                match serde_json::from_slice(&json) {
+                    Ok(people) => self.topic.take_people(member, people),
+                    Err(error) => tracing::debug!(?member, %error, "ignored a mailed introduction"),
+                }
+            }
+            self.set_people(machine);
+        });
     }
 
     /// Whether this gateway is an admin that renews the roster in a moment. Members that only get mail need that.

@@ -11,7 +11,11 @@ use nostr_gateway_protocol::private::{MemberId, mailbox::Introduction};
 use tokio::time::{Instant, timeout};
 
 use super::TopicMailbox;
-use crate::private::{endpoint, introduction, member};
+use crate::private::{
+    endpoint,
+    introduction::{self, People},
+    member,
+};
 
 /// A neighbor whose laptop was closed stays one for a while. Its mail must not wait for that.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,10 +87,13 @@ impl TopicMailbox {
     }
 
     /// Creates this gateway's part of an introduction.
-    pub(in crate::private) async fn introduce(self: &Arc<Self>, member: MemberId) -> Introduction {
+    pub(in crate::private) async fn introduce(
+        self: &Arc<Self>,
+        member: MemberId,
+    ) -> (People, Introduction) {
         // The actor logs why this fails. An older report is true too.
         drop(self.load_log_if_cheap().await);
-        self.with(|machine, context| machine.introduce(member, context))
+        self.with(|machine, context| (self.set_people(machine), machine.introduce(member, context)))
     }
 
     pub(in crate::private) fn on_introduced(

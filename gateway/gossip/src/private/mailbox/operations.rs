@@ -9,7 +9,7 @@ use futures_util::{
 use nostr_gateway_pipeline::mail_relays::{MailRelays, RelayUse};
 use nostr_gateway_protocol::{
     TopicName,
-    private::mailbox::{ConsentError, Probe, RelayError, RelayFailure},
+    private::mailbox::{ConsentError, Mailbox, Probe, RelayError, RelayFailure},
 };
 use tokio::{
     sync::oneshot,
@@ -82,16 +82,21 @@ impl TopicMailbox {
         let (done, closed) = oneshot::channel();
         let own = self.clone();
         self.tasks.spawn("closing a mailbox", async move {
-            let _ = done.send(own.tasks.token().run_until_cancelled(own.close()).await);
+            let _ = done
+                .send(own.tasks.token().run_until_cancelled(own.close(Mailbox::turn_off)).await);
         });
         let failures = closed.await.ok().flatten().ok_or(TopicError::Stopping)?;
         self.topic.save_details().await?;
         Ok(failures)
     }
 
-    pub(in crate::private) async fn close(self: &Arc<Self>) -> Vec<RelayFailure> {
+    /// Writes the last letters after `end` has turned the mailbox off, or has said farewell.
+    pub(in crate::private) async fn close(
+        self: &Arc<Self>,
+        end: fn(&mut Mailbox, u64),
+    ) -> Vec<RelayFailure> {
         let is_closing = self.change(|machine, now| {
-            machine.turn_off(now);
+            end(machine, now);
             machine.may_use_relays()
         });
         if !is_closing {
@@ -133,6 +138,7 @@ impl TopicMailbox {
         let started_at = Instant::now();
         let mut rounds = self.rounds.subscribe();
         while self.load_log().await.is_ok() {
+            self.exchange_people();
             let is_enough = || started_at.elapsed() >= patience && !self.has_waiting_mail();
             let is_idle = || self.with(|machine, context| machine.is_idle(context.now));
             if !self.awaits_renewal() && (is_idle() || is_enough()) {
@@ -148,10 +154,8 @@ impl TopicMailbox {
         self.known_status(&BTreeMap::new()).waiting_mail().next().is_some()
     }
 
-    async fn prepare_stop(self: &Arc<Self>) {
-        if !self.with(|machine, _| machine.may_use_relays()) {
-            return;
-        }
+    /// Mails what is left, also to neighbors, because the gateway stops or leaves the topic.
+    async fn flush_all(self: &Arc<Self>) {
         let finishing = async {
             // Neighbors say what they have, so that only the rest is mailed.
             drop(self.load_log().await);
@@ -163,7 +167,22 @@ impl TopicMailbox {
             self.hurry(PATIENCE).await;
         };
         // The status says what is left.
-        let _ = timeout(STOP_TIMEOUT, finishing).await;
+        if self.with(|machine, _| machine.may_use_relays()) {
+            let _ = timeout(STOP_TIMEOUT, finishing).await;
+        }
+    }
+
+    /// Sends what is left, because the topic is about to be left. That may still fail.
+    pub async fn prepare_leaving(self: &Arc<Self>) {
+        self.flush_all().await;
+        self.change(|machine, _| machine.cancel_stop());
+    }
+
+    async fn prepare_stop(self: &Arc<Self>) {
+        if !self.with(|machine, _| machine.may_use_relays()) {
+            return;
+        }
+        self.flush_all().await;
         let topic = self.topic.name();
         if self.has_waiting_mail() {
             tracing::warn!(%topic, "some mail is at no relay, and waits for the next start");

@@ -15,22 +15,37 @@ impl TopicMailbox {
         let problem = |effect: &str| {
             Problem::new(ProblemCode::MailboxFailing, name.as_str(), format!("in {name}, {effect}"))
         };
+        if status.was_turned_off_elsewhere {
+            let remedy = "name its relays to turn it on again, or add --off to leave it so";
+            return Some(problem(&status.summary).remedy(remedy, command));
+        }
         if status.is_over_limit {
             return Some(
                 problem(&status.summary).remedy("one of you must turn it off; see", command),
             );
         }
         if let Some((severity, effect)) = failing_relays(&status) {
-            let remedy =
-                "if that lasts, those who use these relays must choose others; to try again";
+            let remedy = "if that lasts, those who use these relays must choose others, and two whose relays are all gone must \
+                 choose the same; to try again";
             return Some(
                 problem(&effect).severity(severity).needs_network().remedy(remedy, command),
             );
         }
-        let mut mail = status.members.iter().map(|reach| &reach.mail);
-        mail.any(|mail| mail.is_postponed).then(|| {
+        if status.members.iter().any(|reach| reach.mail.is_postponed) {
             let effect = "some mail cannot be stored yet, as happens when a clock is ahead, a plugin fails or the disk was full";
-            problem(effect).severity(Severity::Warning).remedy("see why", "refused")
+            return Some(problem(effect).severity(Severity::Warning).remedy("see why", "refused"));
+        }
+
+        // Clients show the newest notes, so nothing else tells that earlier ones are missing.
+        let partial = status
+            .members
+            .iter()
+            .filter(|reach| reach.incoming.is_partial && !reach.mail.is_connected);
+        let names = Vec::from_iter(partial.map(|reach| reach.name.as_str())).join(", ");
+        (!names.is_empty()).then(|| {
+            let effect = format!("notes may be missing, because more mail is to come from {names}");
+            let remedy = "the rest follows when their gateways run again; to check";
+            problem(&effect).severity(Severity::Warning).remedy(remedy, command)
         })
     }
 }

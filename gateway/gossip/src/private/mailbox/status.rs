@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{
     EventId,
     private::{
         MemberId,
-        mailbox::{MAX_MAILBOXES, MailState, Mailbox, MemberMail, RelayFailure},
+        mailbox::{IncomingMail, MAX_MAILBOXES, MailState, Mailbox, MemberMail, RelayFailure},
     },
 };
 use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
@@ -37,6 +37,8 @@ pub struct MailboxStatus {
     pub failures: Vec<RelayFailure>,
     /// It does nothing, because too many other members have one.
     pub is_over_limit: bool,
+    /// It is off because another machine of this member, or a later state than the restored one, has turned it off.
+    pub was_turned_off_elsewhere: bool,
     /// The other members that are known to have a mailbox, and the number of the rest.
     pub members: Vec<MailReach>,
     pub members_without: usize,
@@ -56,6 +58,9 @@ pub struct MailReach {
     pub mail: MemberMail,
     /// Like `at 2 of 2 relays`.
     pub text: String,
+    /// The mail from it.
+    #[serde(default)]
+    pub incoming: IncomingMail,
 }
 
 impl MailboxStatus {
@@ -68,6 +73,13 @@ impl MailboxStatus {
         let is_uncollected =
             |reach: &MailReach| reach.mail.events > 0 || reach.mail.may_lack_removal;
         self.members.into_iter().filter(is_uncollected).collect()
+    }
+
+    /// The members for which something is at no relay. The rest stays readable after a farewell.
+    pub fn unsent(self) -> Vec<MailReach> {
+        let mut uncollected = self.uncollected();
+        uncollected.retain(|reach| reach.mail.state == MailState::WaitingHere);
+        uncollected
     }
 
     /// The mail that has not left this gateway, for each member.
@@ -94,6 +106,7 @@ impl TopicMailbox {
             relays: machine.relays().to_vec(),
             failures: machine.unread_relays(),
             is_over_limit: machine.is_over_limit(),
+            was_turned_off_elsewhere: machine.was_turned_off_elsewhere(),
             members_without: self.topic.others().len().saturating_sub(members.len()),
             members,
             ..MailboxStatus::default()
@@ -107,18 +120,23 @@ impl TopicMailbox {
     /// Why the operator cannot count on the mail to arrive without this gateway.
     fn obstacle(&self, status: &MailboxStatus, awaits_renewal: bool) -> Option<String> {
         let waits_for_room = |mail: &MemberMail| mail.is_full && mail.relays_with_mail > 0;
-        let text = if status.relays.is_empty() {
+        let text = if status.was_turned_off_elsewhere {
+            "the mailbox is off, because it was turned off on another machine, or after this gateway's backup"
+        } else if status.relays.is_empty() {
             "the mailbox is off"
         } else if self.topic.shut_out().is_some() {
             "the members refuse this gateway, so they read none of its mail"
+        } else if let Some((member, _)) = self.topic.removal_notice() {
+            let name = self.name_of(member, &OwnNames::new());
+            &format!("{name} says that this gateway was removed, and reads none of its mail")
         } else if status.is_over_limit {
             &format!("no mail is exchanged, because {MAX_MAILBOXES} other members have a mailbox")
         } else if status.members.is_empty() {
             "no other member is known to have a mailbox, so notes still need a direct connection; a member must \
              turn on its own, and then once be online together with this gateway"
         } else if !self.with(|machine, _| machine.is_announced()) {
-            "no member is known to have heard of this mailbox, and none reads its mail before that; once be \
-             online together with one that has a mailbox"
+            "no member is known to have heard of this mailbox; one that knew an earlier one of this gateway \
+             hears of it by mail, and with any other, once be online together"
         } else if awaits_renewal {
             "the list of members is about to be renewed; keep this gateway running for some seconds"
         } else if status.waiting_mail().next().is_none() {
@@ -164,9 +182,19 @@ impl TopicMailbox {
                 if mail.state == MailState::AtRelays && !machine.is_announced() {
                     parts.push("it may not have heard of this mailbox".to_owned());
                 }
+                if self
+                    .topic
+                    .removal_notice()
+                    .is_some_and(|(by, notice)| notice.is_signed || by == member)
+                {
+                    parts.push(
+                        "it will not be read, because this gateway is listed as removed".to_owned(),
+                    );
+                }
                 parts.extend(remarks(&mail));
                 let name = self.name_of(member, names);
-                MailReach { id: member.to_string(), name, text: parts.join("; "), mail }
+                let incoming = machine.mail_from(member, context.now);
+                MailReach { id: member.to_string(), name, text: parts.join("; "), mail, incoming }
             };
             machine.partners().into_iter().map(reach).collect()
         })

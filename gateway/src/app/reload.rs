@@ -20,6 +20,7 @@ use super::gateway_core::routes;
 use crate::{
     clock::unix_now,
     commands::preview::settings::effects,
+    commands::proxy,
     config::{self, Config, Loaded, Sources, needing_restart, stream_warning},
     gossip::Membership,
     owners::OwnerService,
@@ -192,6 +193,8 @@ impl Reload {
     pub async fn reload(&self) -> Result<Reloaded, Vec<String>> {
         let mut running = self.running.lock().await;
         let loaded = self.load().await.map_err(|errors| self.record_failure(errors))?;
+        proxy::check_reload(&running, &loaded.config)
+            .map_err(|refusal| self.record_failure(vec![refusal.error]))?;
 
         let effects = effects(&loaded.config, &self.parts.routing.private);
         self.log_new(effects.clone());
@@ -313,6 +316,7 @@ impl Reloading {
         self.streams.private_later(later.clone());
         let applied = self.streams.apply(&next.upstream).await;
         if applied.is_ok() {
+            running.upstream.clone_from(&next.upstream);
             self.owners.configure_outbox(&next.outbox);
             running.outbox.clone_from(&next.outbox);
             // Some of these topics become private only after a restart. Until then a public topic may have

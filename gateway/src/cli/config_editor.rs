@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{Failure, GlobalArgs, Outcome, Overrides, Session, session};
+use super::{Failure, GlobalArgs, Outcome, Overrides, Session};
 use crate::{
     app::Reloaded,
     audit::{Actor, Audit},
@@ -52,7 +52,7 @@ impl ConfigEditor {
     }
 
     pub fn find(global: &GlobalArgs) -> Outcome<Self> {
-        let session = Session::connect(session::data_dir(global)?)?;
+        let session = Session::connect_as(global)?;
         let own = global.sources(Overrides::default());
         if !session.runtime().block_on(session.is_answering()) {
             return Ok(Self { session, sources: global.stopped_sources(), is_live: false });

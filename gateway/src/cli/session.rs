@@ -17,9 +17,10 @@ use super::{Failure, GlobalArgs, Outcome, Overrides, logging, run::StopSignal};
 use crate::{
     app::{Offline, restore::configuration},
     audit::Actor,
-    commands::{self, AnyCommand, Command, Line, LongCommand, Needs, Reply},
+    commands::{self, AnyCommand, Command, Line, LongCommand, Needs, Reply, proxy::UsesProxy},
     config,
     data_dir::{self, DataDir, DataDirError, replace},
+    upstream::relays::ProxyRules,
 };
 
 /// How long a command waits for a data directory that is locked, but does not answer.
@@ -38,6 +39,8 @@ pub(super) enum Missing {
 /// Dropping it stops all parts. Acknowledged events are already on disk.
 pub(super) struct Session {
     pub data_dir: PathBuf,
+    /// The proxy that this process was asked to use.
+    proxy: ProxyRules,
     /// `None` only during the drop.
     runtime: Option<Runtime>,
     offline: Option<Offline>,
@@ -53,6 +56,7 @@ impl Session {
         let runtime = runtime.map_err(|error| Failure::other(format!("cannot start: {error}")))?;
         let session = Self {
             data_dir,
+            proxy: ProxyRules::default(),
             runtime: Some(runtime),
             offline: None,
             is_interruptible: false,
@@ -60,6 +64,13 @@ impl Session {
         };
         // After a timeout, the command itself finds the directory in use.
         session.wait_while_busy();
+        Ok(session)
+    }
+
+    /// Like [`Self::connect`], with the data directory and the proxy that the user has asked for.
+    pub fn connect_as(global: &GlobalArgs) -> Outcome<Self> {
+        let mut session = Self::connect(data_dir(global)?)?;
+        session.proxy = super::proxy::rules(global);
         Ok(session)
     }
 
@@ -93,7 +104,7 @@ impl Session {
 
     /// If a command can do without a running gateway, says on standard error whether there is one.
     pub fn open(global: &GlobalArgs, needs: Needs, missing: Missing) -> Outcome<Self> {
-        let mut session = Self::connect(data_dir(global)?)?;
+        let mut session = Self::connect_as(global)?;
         if needs == Needs::RunningGateway || session.finds_gateway() {
             return Ok(session);
         }
@@ -216,6 +227,28 @@ impl Session {
     }
 
     pub async fn send<C: Command>(
+        &self,
+        command: &C,
+        on_step: &mut dyn FnMut(Value) -> Outcome,
+    ) -> Outcome<Value> {
+        self.check_proxy(command).await?;
+        self.send_unchecked(command, on_step).await
+    }
+
+    /// For a command that this process carries out itself, by changing the gateway's configuration.
+    pub fn require_proxy(&self, command: &impl Command) -> Outcome {
+        self.wait(self.check_proxy(command))
+    }
+
+    /// Fails if the gateway would reach a relay of the command without the proxy of this process.
+    async fn check_proxy(&self, command: &impl Command) -> Outcome {
+        for check in UsesProxy::of(&self.proxy, &command.new_relays()).map_err(Failure::Refused)? {
+            self.send_unchecked(&check, &mut |_| Ok(())).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_unchecked<C: Command>(
         &self,
         command: &C,
         on_step: &mut dyn FnMut(Value) -> Outcome,

@@ -48,8 +48,7 @@ fn turn_on(command: &TimelineOn, output: Output, global: &GlobalArgs) -> Outcome
     let editor = ConfigEditor::open(global)?;
     // Fails before anything is changed if no gateway runs, or an older one.
     editor.session.ask(&TimelineStatus {})?;
-    // Relay lists can lead anywhere, so this URL stands for any relay.
-    super::proxy::require_same("wss://relay.invalid", &editor.session, global)?;
+    editor.session.require_proxy(command)?;
 
     // This also checks the key, before it is in the file.
     match preview::request(&editor.session, command, false, output) {

@@ -77,7 +77,6 @@ fn add(command: &UpstreamAdd, flags: PreviewFlags, global: &GlobalArgs) -> Outco
         return Ok(());
     }
 
-    super::proxy::require_same(&command.url, &editor.session, global)?;
     let found = editor.session.ask(&UpstreamTry(command.clone()))?;
     let added = command.edit(&editor.sources, found, editor.is_live)?;
     editor.apply(command.audit(Some(&added)))?;
@@ -99,6 +98,8 @@ fn edit(command: &UpstreamEdit, flags: PreviewFlags, global: &GlobalArgs) -> Out
     if !flags.ask(&editor.session, command)? {
         return Ok(());
     }
+
+    editor.session.require_proxy(command)?;
 
     // The former settings first: they may be from an earlier release, or from an edit by hand.
     if is_stopped {

@@ -55,6 +55,11 @@ pub trait Command: Clone + Serialize + DeserializeOwned + Send + Sync + 'static 
         None
     }
 
+    /// The relays that the gateway may begin to contact because of it. It is refused if that would pass by a proxy.
+    fn new_relays(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The reply for standard output.
     fn text(&self, reply: &Self::Reply) -> String {
         format!("{}\n", json!(reply))

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Audited, Command, CommandError, CommandErrorKind, Gateway, LongCommand};
+use super::{Audited, Command, CommandError, CommandErrorKind, Gateway, LongCommand, proxy};
 use crate::audit::{Actor, AuditEntry, Ending};
 
 /// The reply to a command.
@@ -108,7 +108,10 @@ pub(super) async fn execute<C: Command>(command: C, gateway: Arc<Gateway>, actor
     let state = Mutex::new(State { has_begun: false, entry });
     let context = Context { gateway, actor, replied, lines, state };
     let work = async move {
-        let result = command.run(&context).await;
+        let result = match proxy::check_command(&context, &command.new_relays()) {
+            Ok(()) => command.run(&context).await,
+            Err(error) => Err(error),
+        };
         let ending = match &result {
             Ok(reply) => {
                 let audited = command.audit(Some(reply));

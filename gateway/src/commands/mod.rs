@@ -22,6 +22,7 @@ pub mod phone;
 pub mod plugin;
 pub mod preview;
 pub mod problem;
+pub mod proxy;
 pub mod refused;
 pub mod review;
 pub mod rules;

@@ -59,6 +59,10 @@ impl Command for OwnerBring {
     const NAME: &str = "owner bring";
     type Reply = Brought;
 
+    fn new_relays(&self) -> Vec<String> {
+        self.relays.clone()
+    }
+
     async fn run(&self, gateway: &Context) -> Result<Brought, CommandError> {
         let npub = self.key.npub();
         if !gateway.store.owners().contains(&self.key) {

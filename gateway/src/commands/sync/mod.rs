@@ -12,6 +12,7 @@ use super::{
     Audited, Command, CommandError, Context, Entry, LongCommand, Needs, entry,
     events::{shortened, unlimited_selection},
     format::reasons,
+    proxy::UsesProxy,
 };
 use crate::{
     page::Role,
@@ -58,34 +59,6 @@ pub struct RelaySync {
     pub proxy: Option<String>,
 }
 
-/// Fails unless the gateway reaches this relay through this proxy.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct UsesProxy {
-    pub url: String,
-    pub proxy: String,
-}
-
-impl Command for UsesProxy {
-    const NAME: &str = "uses_proxy";
-    type Reply = serde_json::Value;
-
-    async fn run(&self, gateway: &Context) -> Result<Self::Reply, CommandError> {
-        let (url, own) = (
-            Url::parse(self.url.trim()).map_err(CommandError::invalid)?,
-            &gateway.core()?.client_options.proxy,
-        );
-        let why = "the running gateway would not use this command's proxy; set upstream_proxy.url and restart it, \
-                   or run the command without the proxy variable";
-        own.agrees_with(&ProxyRules::only(&self.proxy), &url)
-            .then(|| json!({}))
-            .ok_or_else(|| CommandError::refused(why))
-    }
-
-    fn audit(&self, _: Option<&Self::Reply>) -> Audited {
-        None
-    }
-}
-
 const fn yes() -> bool {
     true
 }
@@ -105,6 +78,11 @@ impl Command for RelaySync {
     const NAME: &str = "sync";
     const NEEDS: Needs = Needs::Pipeline;
     type Reply = SyncCounts;
+
+    fn new_relays(&self) -> Vec<String> {
+        // It brings the proxy of the terminal along.
+        if self.proxy.is_some() { Vec::new() } else { vec![self.url.clone()] }
+    }
 
     async fn run(&self, gateway: &Context) -> Result<SyncCounts, CommandError> {
         let Self { down, up, dry_run, local, .. } = *self;

@@ -13,7 +13,7 @@ pub use status::{State, TimelineStatus};
 
 use super::{
     Audited, Command, CommandError, Context, Entry, arguments, config_file, entry, format::joined,
-    key_or_peer::check_not_secret, owner::KEY_HELP,
+    key_or_peer::check_not_secret, owner::KEY_HELP, proxy::ANY_RELAY,
 };
 use crate::{
     config::{Config, ConfigFile, Loaded, Sources},
@@ -262,6 +262,10 @@ fn leave_default_topics(file: &mut ConfigFile) -> Result<Vec<TopicName>, Command
 impl Command for TimelineOn {
     const NAME: &str = "timeline_on";
     type Reply = TurnedOn;
+
+    fn new_relays(&self) -> Vec<String> {
+        vec![ANY_RELAY.to_owned()]
+    }
 
     async fn run(&self, gateway: &Context) -> Result<TurnedOn, CommandError> {
         self.check_key(gateway).await?;

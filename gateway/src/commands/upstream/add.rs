@@ -241,6 +241,10 @@ impl Command for UpstreamAdd {
     const NAME: &str = "upstream_add";
     type Reply = StreamAdded;
 
+    fn new_relays(&self) -> Vec<String> {
+        vec![self.url.clone()]
+    }
+
     async fn run(&self, gateway: &Context) -> Result<StreamAdded, CommandError> {
         let (found, add) = (UpstreamTry(self.clone()).run(gateway).await?, self.clone());
         config_file::change(gateway, move |sources| add.edit(sources, found, true)).await
@@ -292,6 +296,10 @@ pub struct Findings {
 impl Command for UpstreamTry {
     const NAME: &str = "upstream_try";
     type Reply = Findings;
+
+    fn new_relays(&self) -> Vec<String> {
+        self.0.new_relays()
+    }
 
     async fn run(&self, gateway: &Context) -> Result<Findings, CommandError> {
         let (core, add) = (gateway.core()?, &self.0);

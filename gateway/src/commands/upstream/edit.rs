@@ -119,6 +119,10 @@ impl Command for UpstreamEdit {
     const NAME: &str = "upstream_edit";
     type Reply = StreamEdited;
 
+    fn new_relays(&self) -> Vec<String> {
+        self.urls.clone()
+    }
+
     async fn run(&self, gateway: &Context) -> Result<StreamEdited, CommandError> {
         let command = self.clone();
         config_file::change(gateway, move |sources| command.edit(sources, true)).await

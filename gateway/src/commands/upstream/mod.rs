@@ -18,7 +18,7 @@ pub use edit::{RecordChange, UpstreamEdit};
 pub use release::{KeptBackList, UpstreamRelease};
 pub(super) use text::{progress_text, table_of};
 
-use super::{Audited, Command, CommandError, Context, Entry, entry};
+use super::{Audited, Command, CommandError, Context, Entry, entry, proxy::ANY_RELAY};
 use crate::{
     config::stream_warning,
     page::Role,
@@ -148,6 +148,10 @@ pub struct Paused {
 impl<const PAUSE: bool> Command for SetPaused<PAUSE> {
     const NAME: &str = if PAUSE { "upstream_pause" } else { "upstream_resume" };
     type Reply = Paused;
+
+    fn new_relays(&self) -> Vec<String> {
+        Vec::from_iter((!PAUSE).then(|| ANY_RELAY.to_owned()))
+    }
 
     async fn run(&self, gateway: &Context) -> Result<Paused, CommandError> {
         let (streams, name) = (&gateway.running()?.streams, self.name.clone());

@@ -37,10 +37,14 @@ impl ProblemSource for Gossip {
             }
         }
         for topic in self.membership.registry.all() {
-            if let Some(pause) = topic.state.pause() {
-                problems.push(paused(topic.state.name(), pause));
+            let Some(topic) = topic.state.private_topic() else { continue };
+            match topic.pause() {
+                // No member will send that list to a removed gateway.
+                Some(Pause::Outdated) if topic.is_said_to_be_removed() => {}
+                Some(pause) => problems.push(paused(topic.name(), pause)),
+                None => problems.extend(paused_at_members(topic)),
             }
-            problems.extend(topic.state.private_topic().and_then(|topic| not_accepted(topic)));
+            problems.extend(not_accepted(topic));
         }
         problems.extend(self.mailboxes().iter().filter_map(|mailbox| mailbox.problem()));
         known(problems)
@@ -59,7 +63,7 @@ fn failed(name: &TopicName, reason: Option<&str>) -> Problem {
 fn not_accepted(topic: &PrivateTopic) -> Option<Problem> {
     let name = topic.name();
     let text = topic.not_accepted()?;
-    let (cause, _advice) = text.rsplit_once(';')?;
+    let cause = text.rsplit_once(';').map_or(text.as_str(), |(cause, _advice)| cause);
     let (severity, remedy) = if topic.is_probably_removed() {
         (
             Severity::Serious,
@@ -73,7 +77,19 @@ fn not_accepted(topic: &PrivateTopic) -> Option<Problem> {
     let effect = format!("in {name}, {cause}");
     let problem = Problem::new(ProblemCode::TopicNotAccepted, name.as_str(), effect);
     let command = format!("topic members {}", argument(name.as_str()));
+    let problem = Problem { is_certain: topic.is_said_to_be_removed(), ..problem };
     Some(problem.severity(severity).remedy(remedy, command))
+}
+
+/// Only an admin can end the pause of members that dispute another one.
+fn paused_at_members(topic: &PrivateTopic) -> Option<Problem> {
+    let name = topic.name();
+    let effect = format!(
+        "in {name}, a member that is said to have been removed is listed, so others may send nothing"
+    );
+    let command = format!("topic members {}", argument(name.as_str()));
+    let problem = Problem::new(ProblemCode::TopicPaused, name.as_str(), effect);
+    topic.has_disputes().then(|| problem.remedy("an admin must remove or keep it", command))
 }
 
 fn paused(name: &TopicName, pause: Pause) -> Problem {

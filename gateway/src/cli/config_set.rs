@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     commands::config_file::effect,
+    commands::proxy::relays_added,
     config::{Config, ConfigFile, system, toml_file::format_value},
     protocol::{TopicName, input},
 };
@@ -86,6 +87,10 @@ fn change(args: &KeyArgs, new: Option<&SetArgs>, global: &GlobalArgs) -> Outcome
         && let Some(typed) = &value
     {
         check_new_topics(&before, typed, &loaded.data_dir)?;
+    }
+
+    if editor.is_live {
+        editor.session.require_proxy(&relays_added(&before, &loaded.config))?;
     }
 
     let known = before.warnings();

@@ -231,18 +231,18 @@ impl Session {
         command: &C,
         on_step: &mut dyn FnMut(Value) -> Outcome,
     ) -> Outcome<Value> {
-        self.check_proxy(command).await?;
+        self.check_proxy(&command.new_relays()).await?;
         self.send_unchecked(command, on_step).await
     }
 
-    /// For a command that this process carries out itself, by changing the gateway's configuration.
-    pub fn require_proxy(&self, command: &impl Command) -> Outcome {
-        self.wait(self.check_proxy(command))
+    /// For the relays of a change that this process makes itself, in the gateway's configuration.
+    pub fn require_proxy(&self, relays: &[String]) -> Outcome {
+        self.wait(self.check_proxy(relays))
     }
 
-    /// Fails if the gateway would reach a relay of the command without the proxy of this process.
-    async fn check_proxy(&self, command: &impl Command) -> Outcome {
-        for check in UsesProxy::of(&self.proxy, &command.new_relays()).map_err(Failure::Refused)? {
+    /// Fails if the gateway would reach one of these relays without the proxy of this process.
+    async fn check_proxy(&self, relays: &[String]) -> Outcome {
+        for check in UsesProxy::of(&self.proxy, relays).map_err(Failure::Refused)? {
             self.send_unchecked(&check, &mut |_| Ok(())).await?;
         }
         Ok(())

@@ -48,7 +48,7 @@ fn turn_on(command: &TimelineOn, output: Output, global: &GlobalArgs) -> Outcome
     let editor = ConfigEditor::open(global)?;
     // Fails before anything is changed if no gateway runs, or an older one.
     editor.session.ask(&TimelineStatus {})?;
-    editor.session.require_proxy(command)?;
+    editor.session.require_proxy(&command.new_relays())?;
 
     // This also checks the key, before it is in the file.
     match preview::request(&editor.session, command, false, output) {

@@ -99,7 +99,7 @@ fn edit(command: &UpstreamEdit, flags: PreviewFlags, global: &GlobalArgs) -> Out
         return Ok(());
     }
 
-    editor.session.require_proxy(command)?;
+    editor.session.require_proxy(&command.new_relays())?;
 
     // The former settings first: they may be from an earlier release, or from an edit by hand.
     if is_stopped {

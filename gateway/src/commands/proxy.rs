@@ -78,6 +78,12 @@ pub(super) fn check_command(gateway: &Context, relays: &[String]) -> Result<(), 
 /// # Errors
 /// With the remedy.
 pub fn check_reload(running: &Config, next: &Config) -> Result<(), CommandError> {
+    let in_use = ProxyRules::from_env(&running.upstream_proxy.url);
+    check_setting(&in_use, &next.upstream_proxy.url, &relays_added(running, next))
+}
+
+/// The relays that a running gateway may begin to contact because of a change of its configuration.
+pub fn relays_added(running: &Config, next: &Config) -> Vec<String> {
     let mut relays = Vec::new();
     for stream in &next.upstream {
         let known = running.upstream.iter().flat_map(|earlier| &earlier.urls);
@@ -92,11 +98,7 @@ pub fn check_reload(running: &Config, next: &Config) -> Result<(), CommandError>
     if next.outbox.enabled && !running.outbox.enabled {
         relays.push(ANY_RELAY.to_owned());
     }
-    check_setting(
-        &ProxyRules::from_env(&running.upstream_proxy.url),
-        &next.upstream_proxy.url,
-        &relays,
-    )
+    relays
 }
 
 fn check_setting(

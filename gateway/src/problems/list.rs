@@ -94,7 +94,8 @@ impl ProblemList {
         let has_lasted = |problem: &Problem| {
             let noticed_at =
                 previous.get(&key(problem)).map_or(Some(now), |onset| onset.noticed_at);
-            noticed_at.is_none_or(|at| (now - at).as_secs() >= problem.code.delay_s())
+            problem.is_certain
+                || noticed_at.is_none_or(|at| (now - at).as_secs() >= problem.code.delay_s())
         };
         // The list must not look better for a moment because its entries are being merged.
         let mut replaces_entries = false;

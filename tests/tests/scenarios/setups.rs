@@ -78,9 +78,32 @@ async fn a_command_uses_its_own_proxy_or_refuses() {
     let (version, _) =
         tokio::join!(timeout(SOON, version), async { gateway.command(&["sync", relay]).await });
     assert_eq!(version, Ok(5));
-    for command in [&["upstream", "add", relay][..], &["timeline", "on", &key, "--relay", relay]] {
+    create_den(&gateway).await;
+    for command in [
+        &["upstream", "add", relay][..],
+        &["timeline", "on", &key, "--relay", relay],
+        &["topic", "mailbox", "den", relay],
+        &["upstream", "resume", "any"],
+        &["config", "set", "outbox.enabled", "true"],
+    ] {
         gateway.command(command).await.assert_fails(1, &["would not use this command's proxy"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_needs_a_restart_is_not_passed_by_a_reload() {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
+    let set = async |key, value| gateway.command_after_edit(&["config", "set", key, value]).await;
+    set("upstream_proxy.url", "socks5://127.0.0.1:1").await.assert_success();
+    set("outbox.enabled", "true").await.assert_fails(1, &["restart it"]);
+
+    let file = gateway.config_file();
+    fs::write(&file, fs::read_to_string(&file).unwrap() + "\n[outbox]\nenabled = true\n").unwrap();
+    let reloaded = gateway.command_after_edit(&["config", "reload"]).await;
+    assert!(
+        reloaded.code != Some(0) && reloaded.stderr.contains("has changed; restart"),
+        "{reloaded:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -95,9 +95,9 @@ impl PrivateTopic {
     }
 
     /// Whether this gateway may fetch from members. One that is back from a backup fetches the history while it is
-    /// paused.
+    /// paused, unless it has proof that a member may be removed.
     pub fn may_request(&self) -> bool {
-        self.epochs.load().is_unconfirmed() || self.is_confirmed()
+        matches!(self.pause(), None | Some(Pause::Unconfirmed))
     }
 
     /// Tells the pipeline whether the topic is paused, and whether it has its history.
@@ -170,12 +170,8 @@ impl PrivateTopic {
         let Confirmation { remove, keep, is_caught_up, discards_newer } = decision;
         let (remove, keep) = (BTreeSet::from_iter(remove), BTreeSet::from_iter(keep));
 
-        // A proof may wait at the relays. Direct connections must not get events before it is read.
-        if let Some(mailbox) = self.mailbox().filter(|_| !self.is_confirmed()) {
-            mailbox.check().await;
-        }
-
         let lost_epoch = self.proven_epoch(&self.epochs.load()).filter(|_| discards_newer);
+        let kept = keep.clone();
         let outputs = self
             .change_despite_proof(lost_epoch, ChangeSource::Command, move |epochs, moment| {
                 match lost_epoch {
@@ -191,6 +187,9 @@ impl PrivateTopic {
                 self.keep.details().is_catching_up = false;
             }
             self.keep.details().disputes.clear();
+            if let Some(mailbox) = self.mailbox() {
+                mailbox.keep_members(kept);
+            }
             self.report_progress();
             self.changed.notify_one();
             self.save_details().await?;

@@ -14,7 +14,7 @@ use nostr_gateway_protocol::{
         admin_key::AdminKey,
         epochs::{Command, Epochs, Input, Output, Refusal},
         invite::{Invite, Peer, is_meant_as_invite},
-        mailbox::Mailbox,
+        mailbox::{Mailbox, SavedMailbox},
         roster::Uses,
     },
     topic_link::TopicLink,
@@ -92,10 +92,14 @@ impl Membership {
                 Epochs::accept(own.me(), &invite).0
             };
             let mut earlier = Details::default();
+            let mut proofs = SavedMailbox::default();
             for saved in own.store.private().await? {
                 epochs.remember_state(&saved.state);
+                if Epochs::topic_of(&saved.state).as_ref() == Ok(&invite.topic) {
+                    proofs.keep_proofs_of(&Details::of(&saved).mailbox);
+                }
                 if saved.name == name {
-                    earlier = serde_json::from_str(&saved.details).unwrap_or_default();
+                    earlier = Details::of(&saved);
                 }
             }
             let peers = invite.peers.iter().flat_map(Peer::entries).collect();
@@ -103,6 +107,7 @@ impl Membership {
             keep.name = name.clone();
             keep.details().is_catching_up = is_recovery;
             keep.details().writers = earlier.writers;
+            keep.details().mailbox = proofs;
             if !is_recovery && keep.may_overwrite_admin_key().await? {
                 own.remember(&epochs, &keep).await?;
                 return Err(TopicError::AdminKeyOfBefore(name));

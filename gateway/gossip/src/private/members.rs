@@ -81,7 +81,7 @@ pub fn saved_members(saved: &SavedPrivateTopic) -> Vec<(String, Option<String>)>
     if saved.is_left {
         return Vec::new();
     }
-    let details: Details = serde_json::from_str(&saved.details).unwrap_or_default();
+    let details = Details::of(saved);
     let members = Epochs::members_of(&saved.state).unwrap_or_default();
     let named = |id: String| {
         let name = details.names.names.get(&id).cloned();
@@ -110,6 +110,13 @@ impl PrivateTopic {
             .into_iter()
             .filter(|id| details.epochs.get(&id.to_string()).is_none_or(|proven| *proven < epoch))
             .collect()
+    }
+
+    /// Whether a present member is said to have been removed.
+    pub fn has_disputes(&self) -> bool {
+        let epochs = self.epochs.load();
+        let disputed = disputed_members(&epochs, &self.keep.details());
+        disputed.into_iter().any(|member| epochs.is_member(member))
     }
 
     /// The operator's `own_names` for peers override those of the admin.
@@ -152,6 +159,8 @@ impl PrivateTopic {
 fn disputed_members(epochs: &Epochs, details: &Details) -> BTreeSet<MemberId> {
     let parse = |id: &String| hex::decode(id).map(MemberId);
     let mut disputed = epochs.disputed();
+    let was_told = |member: &MemberId| details.mailbox.was_told_of_removal(*member, epochs);
+    disputed.extend(details.mailbox.card_holders().filter(was_told));
     for (reporter, members) in &details.disputes {
         if parse(reporter).is_some_and(|reporter| epochs.is_member(reporter)) {
             disputed.extend(members.iter().filter_map(parse));

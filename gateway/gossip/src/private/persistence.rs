@@ -41,6 +41,13 @@ pub struct Details {
     pub mailbox: SavedMailbox,
 }
 
+impl Details {
+    /// Damaged ones count as empty.
+    pub fn of(saved: &SavedPrivateTopic) -> Self {
+        serde_json::from_str(&saved.details).unwrap_or_default()
+    }
+}
+
 /// Saves one private topic.
 #[derive(Clone)]
 pub struct TopicPersistence {

@@ -10,7 +10,10 @@ use nostr_gateway_protocol::{
 };
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{member, persistence};
+use super::{
+    member,
+    persistence::{self, Details},
+};
 use crate::{TopicError, net::identity};
 
 /// The data that a restore has set aside.
@@ -54,6 +57,7 @@ pub async fn after_restore(
         }
         if let Some(previous) = previous {
             epochs.remember_state(&previous.state);
+            keep.details().mailbox.keep_proofs_of(&Details::of(previous).mailbox);
         }
         if let Some(in_backup) = in_backup {
             keep.name = in_backup.name.clone();

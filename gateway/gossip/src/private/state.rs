@@ -346,7 +346,8 @@ impl PrivateTopic {
         // The new roster could outrank the proven one, and bring a removed member back.
         let has_signed =
             source == ChangeSource::Command && next.position().hash != before.position().hash;
-        if has_signed && self.proven_epoch(&before) > lost_epoch {
+        let is_discarded = |proven: u64| lost_epoch.is_some_and(|lost| proven <= lost);
+        if has_signed && self.proven_epoch(&before).is_some_and(|proven| !is_discarded(proven)) {
             return Err(PrivateTopicError::Outdated);
         }
 

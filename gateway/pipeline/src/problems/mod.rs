@@ -60,6 +60,9 @@ pub struct Problem {
     /// A machine without a network would have it, too.
     #[serde(skip)]
     pub follows_from_offline: bool,
+    /// It will not end by itself, so it is listed without the delay of its code.
+    #[serde(skip)]
+    pub is_certain: bool,
     /// The relays behind it to which no connection can be made. Several are a sign of being offline.
     #[serde(skip)]
     pub unreachable_relays: Vec<String>,
@@ -77,6 +80,7 @@ impl Problem {
             remedy: "look for the cause".to_owned(),
             command: "nostr-gateway doctor".to_owned(),
             is_dismissible: false,
+            is_certain: false,
             follows_from_offline: false,
             unreachable_relays: Vec::new(),
         }

@@ -63,9 +63,16 @@ async fn unsent_in(
 
     let at_least = if owed.is_partial { "at least " } else { "" };
     let events = pluralize(count, "event is", "events are");
-    Ok(Some(format!(
-        "{at_least}{events} not sent yet to its members or by its streams; only joining again sends them"
-    )))
+    let has_mail = owed
+        .events
+        .iter()
+        .any(|event| matches!(&event.to, Recipient::Mail(topic) if topic == name));
+    let fate = if has_mail {
+        "the mailbox first sends what it can, and only joining again sends the rest"
+    } else {
+        "only joining again sends them"
+    };
+    Ok(Some(format!("{at_least}{events} not sent yet to its members or by its streams; {fate}")))
 }
 
 /// The members that these names or beginnings of ids mean: each by its name, or else by its short id.
@@ -176,6 +183,13 @@ impl Irreversible for TopicConfirm {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
         let name = &self.name;
         let removed = member_names(counter, name, &self.remove).await?;
+        if !self.discard_newer
+            && !self.share_answers
+            && Members::read(counter, name).await?.list.is_outdated
+        {
+            return Ok(Preview::default());
+        }
+
         let preview =
             Preview::of(format!("lets the listed members get all of the private topic {name}"))
                 .events(private_events(counter, name).await?)

@@ -264,7 +264,7 @@ impl Command for TimelineOn {
     type Reply = TurnedOn;
 
     fn new_relays(&self) -> Vec<String> {
-        vec![ANY_RELAY.to_owned()]
+        self.relays.iter().cloned().chain([ANY_RELAY.to_owned()]).collect()
     }
 
     async fn run(&self, gateway: &Context) -> Result<TurnedOn, CommandError> {

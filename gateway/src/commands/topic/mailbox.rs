@@ -65,7 +65,7 @@ impl Command for TopicMailbox {
 
     fn new_relays(&self) -> Vec<String> {
         // Mail also goes to the relays of the other members.
-        let others = (!self.relays.is_empty()).then(|| ANY_RELAY.to_owned());
+        let others = (self.off || !self.relays.is_empty()).then(|| ANY_RELAY.to_owned());
         self.relays.iter().cloned().chain(others).collect()
     }
 

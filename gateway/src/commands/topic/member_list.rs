@@ -183,7 +183,7 @@ impl Members {
         let mut text = table(&["NAME", "ID", "LAST SEEN", "SECRET", "WRITES FROM IT"], &rows);
         text.extend(self.guests.iter().map(|guest| format!("guest: {guest}\n")));
         text += &self.readers();
-        if !self.mailbox.relays.is_empty() {
+        if !self.mailbox.relays.is_empty() || self.mailbox.was_turned_off_elsewhere {
             text += &mailbox::text(&self.mailbox);
         }
         if !list.open_invites.is_empty() {
@@ -214,8 +214,9 @@ impl Members {
         for member in &self.list.members {
             let id = &member.short_id;
             if member.disputed {
+                let label = plain(member.name.as_ref().unwrap_or(id));
                 lines.push(format!(
-                    "{id} is said to have been removed; an admin decides with: \
+                    "{label} is said to have been removed; an admin decides with: \
                         {confirm} --remove {id}, or --keep {id}\n"
                 ));
             } else if is_paused_admin && member.is_admin && !member.is_self {

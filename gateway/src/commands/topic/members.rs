@@ -115,6 +115,11 @@ impl Command for TopicConfirm {
     type Reply = Members;
 
     async fn run(&self, gateway: &Context) -> Result<Members, CommandError> {
+        // A removal may wait at the relays. Direct connections must not get events before it is read.
+        if Members::read(gateway, &self.name).await?.list.paused.is_some() {
+            gateway.gossip()?.mailbox(&self.name)?.check().await;
+        }
+
         let members = Members::read(gateway, &self.name).await?;
         let ids = |texts: &[String]| {
             texts.iter().map(|text| members.find(text)).collect::<Result<Vec<_>, _>>()

@@ -375,6 +375,10 @@ declare namespace Reply {
 		expires_at: number | null;
 		problem: string | null;
 	};
+	type IncomingMail = {
+		complete_until: number | null;
+		is_partial: boolean;
+	};
 	type Invited = {
 		invite: string;
 		moderators?: Array<PublicKey>;
@@ -453,6 +457,7 @@ declare namespace Reply {
 		expires_at: number | null;
 		failures: Array<RelayFailure>;
 		id: string;
+		incoming: IncomingMail;
 		is_connected: boolean;
 		is_full: boolean;
 		is_postponed: boolean;
@@ -479,6 +484,7 @@ declare namespace Reply {
 		relays: Array<string>;
 		summary: string;
 		uncollected: Array<MailReach>;
+		was_turned_off_elsewhere: boolean;
 	};
 	type MailboxStatus = {
 		failures: Array<RelayFailure>;
@@ -488,6 +494,7 @@ declare namespace Reply {
 		members_without: number;
 		relays: Array<string>;
 		summary: string;
+		was_turned_off_elsewhere: boolean;
 	};
 	type Member = {
 		id: string;
@@ -495,6 +502,7 @@ declare namespace Reply {
 	};
 	type MemberStatus = {
 		disputed: boolean;
+		has_left: boolean;
 		has_secret: boolean;
 		id: string;
 		is_admin: boolean;
@@ -513,6 +521,7 @@ declare namespace Reply {
 		guests: Array<string>;
 		is_admin: boolean;
 		is_admitted: boolean;
+		is_outdated: boolean;
 		mailbox: MailboxStatus;
 		members: Array<MemberStatus>;
 		missing_files?: number | null;

@@ -1,6 +1,7 @@
 //! Tests the mailbox with real gateways, and with relays that share no code with them.
 
 mod delivery;
+mod people;
 mod relays;
 
 use nostr_gateway_tests::{

@@ -152,6 +152,12 @@ impl TopicMailbox {
         self.change(|machine, _| machine.fetch_again());
     }
 
+    pub(super) fn keep_members(&self, members: BTreeSet<MemberId>) {
+        self.change(|machine, _| {
+            members.into_iter().for_each(|member| machine.keep_member(member))
+        });
+    }
+
     /// Tells the state machine what this gateway would say in an introduction now, and returns that.
     fn set_people(&self, machine: &mut Mailbox) -> People {
         let people = self.topic.people();

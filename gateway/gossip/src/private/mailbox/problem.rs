@@ -16,8 +16,10 @@ impl TopicMailbox {
             Problem::new(ProblemCode::MailboxFailing, name.as_str(), format!("in {name}, {effect}"))
         };
         if status.was_turned_off_elsewhere {
-            let remedy = "name its relays to turn it on again, or add --off to leave it so";
-            return Some(problem(&status.summary).remedy(remedy, command));
+            let remedy = "with relays, this turns it on again; with --off, it stays off";
+            let effect = "no mail passes, because the mailbox was turned off on another machine, or after \
+                          this gateway's backup";
+            return Some(Problem { is_certain: true, ..problem(effect) }.remedy(remedy, command));
         }
         if status.is_over_limit {
             return Some(

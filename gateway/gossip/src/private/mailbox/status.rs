@@ -107,7 +107,10 @@ impl TopicMailbox {
             failures: machine.unread_relays(),
             is_over_limit: machine.is_over_limit(),
             was_turned_off_elsewhere: machine.was_turned_off_elsewhere(),
-            members_without: self.topic.others().len().saturating_sub(members.len()),
+            members_without: (self.topic.others().into_iter())
+                .filter(|member| !machine.saved().has_left(*member))
+                .count()
+                .saturating_sub(members.len()),
             members,
             ..MailboxStatus::default()
         });
@@ -121,14 +124,14 @@ impl TopicMailbox {
     fn obstacle(&self, status: &MailboxStatus, awaits_renewal: bool) -> Option<String> {
         let waits_for_room = |mail: &MemberMail| mail.is_full && mail.relays_with_mail > 0;
         let text = if status.was_turned_off_elsewhere {
-            "the mailbox is off, because it was turned off on another machine, or after this gateway's backup"
+            "the mailbox is off, because it was turned off on another machine, or after this gateway's backup; \
+             name its relays to turn it on again"
         } else if status.relays.is_empty() {
             "the mailbox is off"
+        } else if self.topic.removal_notice().is_some() {
+            "members that know this gateway as removed read none of its mail"
         } else if self.topic.shut_out().is_some() {
             "the members refuse this gateway, so they read none of its mail"
-        } else if let Some((member, _)) = self.topic.removal_notice() {
-            let name = self.name_of(member, &OwnNames::new());
-            &format!("{name} says that this gateway was removed, and reads none of its mail")
         } else if status.is_over_limit {
             &format!("no mail is exchanged, because {MAX_MAILBOXES} other members have a mailbox")
         } else if status.members.is_empty() {
@@ -146,6 +149,9 @@ impl TopicMailbox {
         } else if status.waiting_mail().all(waits_for_room) {
             "some mail is waiting here for room in a full box; this gateway sends it when it runs after the \
              member has collected"
+        } else if status.waiting_mail().all(|mail| mail.failures.len() == mail.relays) {
+            "some mail is waiting here, because a member's relays fail; keep this gateway running, or, if \
+             they are gone, let that member name one of yours"
         } else {
             "some mail is waiting here; keep this gateway running"
         };
@@ -182,13 +188,18 @@ impl TopicMailbox {
                 if mail.state == MailState::AtRelays && !machine.is_announced() {
                     parts.push("it may not have heard of this mailbox".to_owned());
                 }
-                if self
-                    .topic
-                    .removal_notice()
-                    .is_some_and(|(by, notice)| notice.is_signed || by == member)
-                {
+                let notice = self.topic.removal_notice();
+                let is_ignored =
+                    notice.is_some_and(|(by, notice)| notice.is_signed || by == member);
+                if is_ignored && mail.state != MailState::Collected {
                     parts.push(
                         "it will not be read, because this gateway is listed as removed".to_owned(),
+                    );
+                }
+                if machine.saved().was_told_of_removal(member, &self.topic.epochs.load()) {
+                    parts.push(
+                        "it gets none, because it was removed after this gateway's backup"
+                            .to_owned(),
                     );
                 }
                 parts.extend(remarks(&mail));

@@ -29,8 +29,9 @@ impl Mailbox {
             return Some(self.notices.get(&address.member).unwrap_or(&EMPTY));
         };
 
-        // The boxes may have the only copies of these events.
-        if pair.rescued.values().any(Received::is_whole) {
+        // The boxes may have the only copies of these events, or the only trace of a removal.
+        let was_told = self.saved.was_told_of_removal(address.member, &self.situation.epochs);
+        if was_told || pair.rescued.values().any(Received::is_whole) {
             return None;
         }
         if self.is_needed(address) {

@@ -143,13 +143,15 @@ impl Mailbox {
         let position = report.map(|report| &report.roster);
         let message = epochs.and_then(|epochs| epochs.message_for(member, position));
 
-        let people = self.people_for(member);
+        let people = self.people_for(member).filter(|_| !self.is_closing);
         let may_add = self.sending() == Sending::Events
             && !outgoing.is_direct(self.is_stopping, now)
             && !(message.is_some() && self.is_removal_unsent(member));
 
         // In a dispute, the roster of this head would let the reader pass the events on to a removed member.
-        let is_disputed = !self.situation.epochs.disputed().is_empty();
+        // An outdated roster is different: its proof pauses the reader.
+        let is_disputed =
+            !self.situation.epochs.disputed().is_empty() && !self.situation.epochs.is_outdated();
         let none = Backlog::default();
         let backlog = if self.is_turning_off() || is_disputed { &none } else { &outgoing.backlog };
         let message_bytes = message.as_ref().map_or(0, bytes_in_parcel);
@@ -163,7 +165,7 @@ impl Mailbox {
         let are_known = report.is_some_and(|report| report.cards_digest == summary.cards_digest);
         let mut cards = if are_known { Vec::new() } else { self.shared_cards() };
         let is_last_with_events = self.is_leaving() && !selection.events.is_empty();
-        let farewell = cards.pop_if(|_| is_last_with_events);
+        let farewell = cards.pop_if(|card| is_last_with_events && card.member == self.me);
 
         Some(Outline {
             summary,

@@ -97,7 +97,7 @@ impl Mailbox {
     /// Says farewell until [`Self::end_closing`], because this gateway leaves the topic. What was sent stays in the boxes.
     pub fn leave(&mut self, now: u64) {
         if self.relays().is_empty() {
-            return self.turn_off(now);
+            return;
         }
 
         // Another machine of this member may still need the mail for it.

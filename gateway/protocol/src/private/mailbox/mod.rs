@@ -244,7 +244,8 @@ impl Mailbox {
         self.rewrite_all();
     }
 
-    /// Forgets the proofs of a newer epoch. Only an admin whose newer rosters are lost may go on without them.
+    /// Forgets the proofs of a newer epoch, so that a removed member may get mail again. It stays only for programs
+    /// written against 0.4.0: [`Epochs::confirm_beyond`] is the safe way on.
     pub fn confirm_roster(&mut self) {
         self.saved.newer_header = None;
         self.saved.newer_epoch = 0;

@@ -22,6 +22,8 @@ pub(super) enum Notice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovalNotice {
     pub(super) epoch: u64,
+    /// When it was first read, in Unix seconds.
+    pub(super) seen_at: u64,
     /// It has the signature of the admin key. Otherwise it is only that member's claim.
     pub is_signed: bool,
 }
@@ -88,22 +90,36 @@ impl Mailbox {
             Notice::Cards(cards) => self.take_cards(&cards, now),
             Notice::Removed { epoch, signature } => {
                 let is_signed = self.is_signed_removal(self.me, epoch, signature);
-                if let Some(progress) = self.saved.progress.get_mut(&member) {
-                    progress.removal = Some(RemovalNotice { epoch, is_signed });
+                let is_known =
+                    |known: RemovalNotice| (known.epoch, known.is_signed) == (epoch, is_signed);
+                if let Some(progress) = self.saved.progress.get_mut(&member)
+                    && !progress.removal.is_some_and(is_known)
+                {
+                    progress.removal = Some(RemovalNotice { epoch, seen_at: now, is_signed });
                 }
             }
         }
     }
 
-    /// Takes a notice in the box for a member. An admin may have written it in a state that it has lost, and in a topic
-    /// of two nothing else shows the removal.
+    /// Takes a notice in the box for a member. This gateway may have written it in a state that it has lost, and often
+    /// nothing else shows the removal.
     pub(super) fn take_own_notice(&mut self, member: MemberId, notice: &Notice) {
-        if let Notice::Removed { epoch, signature } = *notice
-            && epoch > self.situation.epochs.epoch_number().max(self.saved.newer_epoch)
-            && self.is_signed_removal(member, epoch, signature)
-        {
+        let Notice::Removed { epoch, signature } = *notice else { return };
+        if let Some(progress) = self.saved.progress.get_mut(&member) {
+            progress.told_epoch = progress.told_epoch.max(epoch);
+        }
+
+        let is_ahead = epoch > self.situation.epochs.epoch_number().max(self.saved.newer_epoch);
+        if is_ahead && self.is_signed_removal(member, epoch, signature) {
             self.saved.newer_epoch = epoch;
             self.rewrite_all();
+        }
+    }
+
+    /// Lets a member get mail although its box says that it was removed, because the operator has decided so.
+    pub fn keep_member(&mut self, member: MemberId) {
+        if let Some(progress) = self.saved.progress.get_mut(&member) {
+            progress.kept_epoch = progress.told_epoch;
         }
     }
 

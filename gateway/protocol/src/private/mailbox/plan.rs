@@ -96,8 +96,11 @@ impl Mailbox {
             return;
         }
         for card in self.saved.cards.all().to_vec() {
-            let is_banned = self.situation.banned.contains(&card.member);
-            if !is_banned && !self.situation.epochs.is_member(card.member) {
+            // An endpoint that is merely unknown may have joined after this gateway's backup.
+            let epochs = &self.situation.epochs;
+            let is_removed =
+                epochs.exclusions().contains_key(&card.member) && !epochs.is_member(card.member);
+            if is_removed && !self.situation.banned.contains(&card.member) {
                 self.mark_relays_used(card.member, card.key, &card.relays);
             }
         }
@@ -289,7 +292,7 @@ impl Mailbox {
         }
     }
 
-    /// Records that a box may have mail.
+    /// Records that a box may have mail. Once it is not needed, it therefore gets a notice or is blanked.
     pub(super) fn mark_used(&mut self, address: &BoxAddress) {
         if self.saved.used_boxes.iter().all(|used| used.address != *address) {
             self.saved.used_boxes.push(UsedBox { address: address.clone(), retired_at: None });

@@ -8,6 +8,7 @@ use super::{
     keys::{OpenedSlot, boxes_filter},
     notice::Notice,
     plan::OwnRelay,
+    saved::Progress,
 };
 use crate::{Event, Filter, PublicKey, private::MemberId};
 
@@ -62,7 +63,7 @@ impl Mailbox {
         self.mark_used(&address);
 
         let member = address.member;
-        let collected_at = self.saved.progress.get(&member).map_or(0, |saved| saved.collected_at);
+        let collected_at = self.saved.progress.get(&member).map_or(0, Progress::done_until);
         let Some(pair) = self.pairs.get_mut(&member) else { return };
         if slot > 0 {
             pair.incoming.insert_piece(slot, content);

@@ -60,10 +60,25 @@ impl SavedMailbox {
 
     /// The number of that epoch.
     pub fn proven_epoch(&self, epochs: &Epochs) -> Option<u64> {
+        epochs.roster()?;
         let header = self.newer_header.filter(|signed| epochs.is_behind_epoch(&signed.header));
         let by_header = header.map(|signed| signed.header.place.epoch);
         let by_notice = Some(self.newer_epoch).filter(|epoch| *epoch > epochs.epoch_number());
         by_header.max(by_notice)
+    }
+
+    /// Takes over the proofs of an earlier state of the same topic, as after leaving it and joining again.
+    pub fn keep_proofs_of(&mut self, earlier: &Self) {
+        let headers = self.newer_header.into_iter().chain(earlier.newer_header);
+        self.newer_header = headers.max_by_key(|signed| signed.header.place);
+        self.newer_epoch = self.newer_epoch.max(earlier.newer_epoch);
+    }
+
+    /// Whether the box for a member says that it was removed in an epoch that this gateway lacks. Only a lost state of
+    /// this gateway or the member itself can have written that. The member gets no mail until the operator keeps it.
+    pub fn was_told_of_removal(&self, member: MemberId, epochs: &Epochs) -> bool {
+        let progress = self.progress.get(&member);
+        progress.is_some_and(|with| with.told_epoch > with.kept_epoch.max(epochs.epoch_number()))
     }
 
     /// The member that has written that this gateway was removed. A notice with the admin's signature comes first.
@@ -115,6 +130,8 @@ pub(super) struct Progress {
     pub receipt: Option<Mark>,
     /// The `written_at` of the last letter that was collected.
     pub collected_at: u64,
+    /// All its records were taken. Version 0.4.0 has skipped some.
+    pub is_collected_whole: bool,
     /// The member's newest report. It outlasts its head.
     pub report: Option<Report>,
     /// The events that came with that report.
@@ -126,7 +143,12 @@ pub(super) struct Progress {
     /// The introduction of this gateway that the member has, and that of the member that this gateway has.
     pub my_people: PeopleDigest,
     pub their_people: PeopleDigest,
+    /// The member has written that this gateway was removed.
     pub removal: Option<RemovalNotice>,
+    /// The epoch of a notice in the box for the member, by which a lost state of this gateway has told it of its removal.
+    pub told_epoch: u64,
+    /// The operator has kept the member despite the notices up to this epoch.
+    pub kept_epoch: u64,
     pub layout: Layout,
 }
 
@@ -137,6 +159,11 @@ impl Progress {
         receipt.and_then(|mark| self.marks.seq_of(mark)).unwrap_or(0)
     }
 
+    /// Letters up to this `written_at` are not read again.
+    pub fn done_until(&self) -> u64 {
+        self.collected_at.saturating_sub(u64::from(!self.is_collected_whole))
+    }
+
     /// Saves a report unless a later one is saved. Returns whether it is new.
     pub fn take_report(&mut self, report: &Report, now: u64) -> bool {
         let is_later = |saved: &Report| supersedes(report.written_at, saved.written_at, now);
@@ -145,6 +172,8 @@ impl Progress {
         }
         self.report = Some(report.clone());
         self.received.clear();
+        // A member that writes letters again has taken its claim back.
+        self.removal.take_if(|notice| !notice.is_signed && report.written_at > notice.seen_at);
         true
     }
 
@@ -152,7 +181,8 @@ impl Progress {
     /// now has all that the member had when it wrote the report.
     pub fn acknowledge(&mut self, report: &Report) -> bool {
         let is_newest = self.report.as_ref() == Some(report);
-        if !is_newest || !self.fits(report) || report.end.is_none() {
+        let fits = report.basis.is_none_or(|basis| self.marks.is_current(basis));
+        if !is_newest || !fits || report.end.is_none() {
             return false;
         }
         self.receipt = report.end;
@@ -164,15 +194,10 @@ impl Progress {
         is_complete && report.basis.is_some()
     }
 
-    /// Whether the parcel of a report leaves out only what this gateway has, or does not want.
-    fn fits(&self, report: &Report) -> bool {
-        report.basis.is_none_or(|basis| self.marks.is_current(basis))
-    }
-
     /// Whether the member's newest report shows that it has more than came with it.
     pub fn is_partial(&self) -> bool {
-        let report = self.report.as_ref().filter(|report| report.end.is_some());
-        report.is_some_and(|report| report.end != Some(report.state) || !self.fits(report))
+        let report = self.report.as_ref();
+        report.is_some_and(|report| report.end.is_some_and(|end| end != report.state))
     }
 }
 

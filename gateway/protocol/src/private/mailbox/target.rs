@@ -49,6 +49,8 @@ pub(super) struct Contents {
     pub events: BTreeSet<EventId>,
     /// The parcel has a hand-over or admissions.
     pub has_message: bool,
+    /// The relay lacks a piece, so the events are not known. Another relay may have that piece.
+    has_gap: bool,
     /// The commitment of the writer's epoch.
     pub epoch: Option<[u8; 32]>,
 }
@@ -56,7 +58,14 @@ pub(super) struct Contents {
 impl Contents {
     /// For a slot 0 that has no letter.
     pub fn without_letter(head: PieceHash) -> Self {
-        Self { head, pieces: Vec::new(), events: BTreeSet::new(), has_message: false, epoch: None }
+        Self {
+            head,
+            pieces: Vec::new(),
+            events: BTreeSet::new(),
+            has_message: false,
+            has_gap: false,
+            epoch: None,
+        }
     }
 
     /// `parcel` is missing if it is not whole.
@@ -69,13 +78,16 @@ impl Contents {
             pieces: head.pieces.clone(),
             events: events.map(|event| event.id).collect(),
             has_message: parcel.is_some_and(|parcel| parcel.message.is_some()),
+            has_gap: parcel.is_none(),
             epoch: head.newest_header.map(|signed| signed.header.commitment),
         }
     }
 
     /// Whether the reader still needs some of this parcel, because a later one has that too.
     pub fn overlaps(&self, later: &Self) -> bool {
-        self.has_message && later.has_message || !self.events.is_disjoint(&later.events)
+        self.has_gap && !later.events.is_empty()
+            || self.has_message && later.has_message
+            || !self.events.is_disjoint(&later.events)
     }
 }
 

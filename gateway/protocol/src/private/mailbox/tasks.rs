@@ -258,6 +258,7 @@ impl Mailbox {
         let mut is_complete = false;
         if is_settled {
             progress.collected_at = letter.written_at;
+            progress.is_collected_whole = true;
             is_complete = progress.acknowledge(&report);
         }
         self.update_backlog(letter.member);

@@ -332,7 +332,8 @@ fn members_agree_and_a_removed_one_gets_nothing_new() {
         Some(seed) => seed..seed + 1,
         None => 0..number("SIM_HISTORIES").unwrap_or(12),
     };
-    let results = Vec::from_iter(seeds.map(|seed| (seed, catch_unwind(|| run(seed)))));
+    let attempt = |seed| catch_unwind(|| run(seed)).inspect_err(|_| eprintln!("in seed {seed}"));
+    let results = Vec::from_iter(seeds.map(|seed| (seed, attempt(seed))));
     let failed = results.iter().filter(|(_, result)| result.is_err());
     let failed = Vec::from_iter(failed.map(|(seed, _)| seed));
     assert!(failed.is_empty(), "repeat with SIM_SEED: {failed:?}");

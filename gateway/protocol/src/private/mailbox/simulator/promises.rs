@@ -42,7 +42,10 @@ impl World {
                 });
             let is_done =
                 self.gateways[reader].processed.contains(id) || gateway.disk.deleted.contains(id);
-            assert!(is_done || has_moved, "mail that was sent is no longer readable");
+            assert!(
+                is_done || has_moved,
+                "mail from {writer} to {reader} is no longer readable at {url}"
+            );
         }
     }
 }

@@ -78,6 +78,20 @@ fn a_notice_without_the_right_signature_is_one_members_claim() {
 }
 
 #[test]
+fn a_later_letter_ends_the_claim_of_its_writer() {
+    let mut world = World::new(5, 3);
+    world.start(MEMBER);
+    let (claimant, now) = (world.id(2), world.now);
+    let claim = Notice::Removed { epoch: u64::MAX, signature: None };
+    world.gateways[MEMBER].mailbox(now).take_notice(claimant, claim, now);
+    world.visit(MEMBER);
+    assert_eq!(notice(&world, MEMBER), Some((claimant, false)));
+    world.now += 60;
+    visits(&mut world, &[2, MEMBER]);
+    assert_eq!(notice(&world, MEMBER), None);
+}
+
+#[test]
 fn the_reader_knows_up_to_when_mail_is_complete() {
     let mut world = World::new(4, 2);
     world.now += 60;
@@ -98,4 +112,21 @@ fn the_reader_knows_up_to_when_mail_is_complete() {
     world.visit(ADMIN);
     let mail = mail_from(&mut world, MEMBER, ADMIN);
     assert!(!mail.is_partial && mail.complete_until >= Some(last_visit), "{mail:?}");
+}
+
+#[test]
+fn an_upgrade_takes_the_records_that_the_earlier_release_has_skipped() {
+    let mut world = World::new(6, 2);
+    world.write(MEMBER, "goodbye");
+    world.leave(MEMBER);
+    let cards = world.gateways[ADMIN].disk.mailbox.cards.clone();
+    world.visit(ADMIN);
+
+    // This is what 0.4.0 saves after it has collected that letter.
+    let member = world.id(MEMBER);
+    let saved = &mut world.gateways[ADMIN].disk.mailbox;
+    saved.cards = cards;
+    saved.progress.get_mut(&member).unwrap().is_collected_whole = false;
+    world.visit(ADMIN);
+    assert!(world.gateways[ADMIN].disk.mailbox.has_left(member));
 }

@@ -231,3 +231,21 @@ fn a_relay_that_renews_nothing_is_not_written_without_a_pause() {
     world.relay(0).mood = Mood::Lying;
     assert!(cost(&mut world, |_| {}) <= 3);
 }
+
+#[test]
+fn a_restored_writer_leaves_its_mail_for_a_member_that_has_joined_since() {
+    let mut world = World::new(7, 2);
+    world.back_up(1);
+    world.add_member();
+    world.turn_on(2, &RELAYS[..2]);
+    world.meet(0, 2);
+    world.meet(0, 1);
+    let note = world.write(1, "welcome");
+    world.visit(1);
+    world.restore(1);
+    world.start(1);
+    let cards = world.gateways[0].disk.mailbox.cards.all().to_vec();
+    world.gateways[1].mailbox(world.now).take_cards(&cards, world.now);
+    world.visit(1);
+    assert!(world.readable(1, 2, RELAYS[0]).contains(&note.id));
+}

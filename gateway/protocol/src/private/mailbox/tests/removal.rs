@@ -319,3 +319,27 @@ fn a_live_event_is_no_evidence_that_no_removal_waits() {
     visits(&mut world, &[MEMBER, REMOVED]);
     assert!(!world.gateways[REMOVED].has(&secret.id));
 }
+
+#[test]
+fn a_restored_member_leaves_its_notice_until_its_operator_keeps_the_removed_one() {
+    let mut world = World::new(20, 3);
+    world.back_up(MEMBER);
+    world.remove(REMOVED);
+    // The admin is a neighbor, so no head has the newer header.
+    world.connect(ADMIN, MEMBER);
+    world.visit(MEMBER);
+    for _ in 0..2 {
+        world.restore(MEMBER);
+        world.confirm(MEMBER);
+        let secret = world.write(MEMBER, "secret");
+        visits(&mut world, &[MEMBER, REMOVED]);
+        assert!(!world.gateways[REMOVED].has(&secret.id));
+    }
+
+    let note = world.write(MEMBER, "after all");
+    world.start(MEMBER);
+    let removed = world.id(REMOVED);
+    world.gateways[MEMBER].mailbox(world.now).keep_member(removed);
+    visits(&mut world, &[MEMBER, REMOVED]);
+    assert!(world.gateways[REMOVED].has(&note.id));
+}

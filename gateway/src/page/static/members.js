@@ -153,9 +153,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 				member.disputed && badge("was removed before", "bad"),
 				!member.is_self &&
 					muted(
-						member.online
-							? "Online"
-							: absence(member),
+						member.online ? "Online" : absence(member),
 						` · ${member.has_secret ? "has" : "may lack"} the current secret`,
 					),
 				member.writers.map((npub) => p(person(publicKey(npub)))),

@@ -44,7 +44,7 @@ pub struct Gateway {
     pub skew_s: i64,
     /// It stores nothing for now.
     pub is_disk_full: bool,
-    /// Its roster has expired, and nobody has confirmed it.
+    /// Its roster has expired, and is not confirmed.
     pub is_expired: bool,
     pub is_turning_off: bool,
     /// The relays that have changed their events by themselves since its start.

@@ -199,7 +199,8 @@ fn turning_on_outranks_a_lost_withdrawal_from_a_clock_that_was_ahead() {
 
 #[test]
 fn members_find_each_other_at_a_new_relay_after_all_earlier_ones_have_ended() {
-    let cases: [(&str, fn(&mut World)); 4] = [
+    type Preparation = fn(&mut World);
+    let cases: [(&str, Preparation); 4] = [
         ("both were on", |_| {}),
         ("one was off", |world| {
             world.turn_off(0);

@@ -34,10 +34,10 @@ impl Mailbox {
         if was_told || pair.rescued.values().any(Received::is_whole) {
             return None;
         }
-        if self.is_needed(address) {
+        if self.is_needed(address) || self.awaits_move(address, pair) {
             return pair.outgoing.target();
         }
-        (!self.awaits_move(address, pair)).then_some(&EMPTY)
+        Some(&EMPTY)
     }
 
     /// Whether a box at a former relay has an event that no present relay of its reader has yet.
@@ -157,7 +157,9 @@ impl Mailbox {
         if self.boxes.get(address).is_none_or(|one| one.next_step(target, now).is_some()) {
             return;
         }
-        if target.is_some() && !self.is_needed(address) {
+        let awaits_move =
+            self.active_pair(address.member).is_some_and(|pair| self.awaits_move(address, pair));
+        if target.is_some() && !awaits_move && !self.is_needed(address) {
             self.boxes.remove(address);
             self.saved.used_boxes.retain(|used| used.address != *address);
         } else if let Some(relay_box) = self.boxes.get_mut(address) {

@@ -216,7 +216,12 @@ impl Mailbox {
         if before == 0 {
             return false;
         }
-        let have_all_heard = self.active_pairs().all(|(member, _)| self.knows_own_card(member));
+
+        // The pieces of a letter that is not collected may be only there.
+        let has_heard = |(member, pair): (_, &Pair)| {
+            self.knows_own_card(member) && pair.incoming.letters.is_empty()
+        };
+        let have_all_heard = self.active_pairs().all(has_heard);
         let former = &mut self.saved.former_relays;
         former.retain(|_, since| !have_all_heard && !has_passed(LIFETIME_S, *since, now));
         former.len() < before

@@ -9,8 +9,8 @@ use super::{
     backoff::Backoff,
     has_passed,
     keys::{BACKDATE_S, BoxKeys, LIFETIME_S, OpenedSlot},
-    parcel::{MAX_PIECES, PieceHash, piece_number, spare_slot},
-    target::{Contents, Importance, Target},
+    parcel::{MAX_PIECES, PieceHash, spare_slot},
+    target::{Contents, Importance, SlotContent, Target},
 };
 use crate::{Event, EventId, private::epochs::StepContext};
 
@@ -215,16 +215,16 @@ impl RelayBox {
         slots.map(|(number, _)| *number).collect()
     }
 
-    /// Creates the event that brings a slot to the target. Without one, it blanks the slot.
+    /// Creates the event that fills a slot, or blanks it.
     pub fn write(
         &mut self,
         number: u8,
-        target: Option<&Target>,
+        content: Option<SlotContent>,
         context: &mut StepContext<'_>,
     ) -> Event {
-        let content = target.and_then(|target| target.slots.get(usize::from(piece_number(number))));
         let previous = self.slots.get(&number).map_or(0, |slot| slot.created_at);
-        let event = self.keys.seal(number, content.map(|(_, bytes)| &bytes[..]), previous, context);
+        let bytes = content.as_ref().map(|content| &content.bytes[..]);
+        let event = self.keys.seal(number, bytes, previous, context);
 
         // A relay that has lost a write may lose other slots for this one, so they are read again with it.
         if self.is_distrusted() {
@@ -234,11 +234,11 @@ impl RelayBox {
             }
         }
 
-        let hash = content.map(|(hash, _)| *hash);
+        let hash = content.as_ref().map(|content| content.hash);
         let slot = Slot { hash, created_at: event.created_at, evidence: Evidence::Sent };
         self.slots.insert(number, slot);
         if number == 0 {
-            self.written = target.and_then(|target| target.contents.clone());
+            self.written = content.map(|content| content.contents);
         }
         event
     }

@@ -154,23 +154,23 @@ impl Mailbox {
         step: &Step,
         context: &mut StepContext<'_>,
     ) -> Option<Action> {
-        if matches!(step, Step::Write(_)) {
-            self.mark_used(address);
-        }
+        let content = match step {
+            Step::Write(slot) => {
+                self.mark_used(address);
+                Some(self.target_of(address)?.content(*slot)?)
+            }
+            Step::ReadAll | Step::Check(_) | Step::Blank(_) => None,
+        };
 
-        // The box is taken out, because its target belongs to the mailbox too.
-        let mut relay_box = self.boxes.remove(address)?;
+        let relay_box = self.boxes.get_mut(address)?;
         let authors = vec![relay_box.keys.author()];
-        let mut write =
-            |slot, target| Action::Write(Box::new(relay_box.write(slot, target, context)));
-        let action = match step {
+        Some(match step {
             Step::ReadAll => Action::Read(slots_filter(authors, &RelayBox::all_slots())),
             Step::Check(slots) => Action::Read(slots_filter(authors, slots)),
-            Step::Write(slot) => write(*slot, self.target_of(address)),
-            Step::Blank(slot) => write(*slot, None),
-        };
-        self.boxes.insert(address.clone(), relay_box);
-        Some(action)
+            Step::Write(slot) | Step::Blank(slot) => {
+                Action::Write(Box::new(relay_box.write(*slot, content, context)))
+            }
+        })
     }
 
     /// Whether the event of a request may still be sent. If not, the request is dropped without an answer.

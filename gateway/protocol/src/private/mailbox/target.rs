@@ -31,6 +31,14 @@ pub(super) struct Target {
     pub importance: Importance,
 }
 
+/// What one slot should have.
+pub(super) struct SlotContent {
+    pub hash: PieceHash,
+    pub bytes: Piece,
+    /// Those of the target's head.
+    pub contents: Arc<Contents>,
+}
+
 /// How closely the head of a target is watched.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Importance {
@@ -118,6 +126,11 @@ impl Target {
     /// The hash of the head or the piece that a slot, or a spare one, is for.
     pub fn hash(&self, slot: u8) -> Option<PieceHash> {
         self.slots.get(usize::from(piece_number(slot))).map(|(hash, _)| *hash)
+    }
+
+    pub fn content(&self, slot: u8) -> Option<SlotContent> {
+        let (hash, bytes) = self.slots.get(usize::from(piece_number(slot)))?.clone();
+        Some(SlotContent { hash, bytes, contents: self.contents.clone()? })
     }
 
     pub fn piece_numbers(&self) -> std::ops::Range<u8> {

@@ -88,13 +88,22 @@ impl MailConnection for Connection {
             let (mut events, mut ids) = (Vec::new(), HashSet::new());
             let mut filter = filter.clone();
             loop {
+                let earlier = events.len();
                 let pages = pages(&filter, self.limits().events);
+                if pages.is_empty() {
+                    return Ok(events);
+                }
+
                 let fetch = Connection::fetch(self, &pages, Priority::Owner).for_each(|event| {
                     if event.json().len() <= MAX_SLOT_EVENT_BYTES && ids.insert(event.id) {
                         events.push(event);
                     }
                 });
                 match fetch.await.map_err(|error| unreachable(&error))? {
+                    // Replaced versions count in the relay's limit, and may have displaced other slots.
+                    Answer::Complete { .. }
+                        if has_replaced_version(&events[earlier..])
+                            && remove_found(&mut filter, &events) => {}
                     Answer::Complete { .. } => return Ok(events),
                     // A letter may be longer than the relay's read budget.
                     Answer::Partial(Cause::Cut) if remove_found(&mut filter, &events) => {}
@@ -156,6 +165,11 @@ fn pages(filter: &Filter, max_events: Option<u64>) -> Vec<Filter> {
     let page =
         |slots: &[String]| Filter { tags: vec![(*letter, slots.to_vec())], ..filter.clone() };
     slots.chunks(size.max(1)).map(page).collect()
+}
+
+fn has_replaced_version(events: &[Event]) -> bool {
+    let mut addresses = HashSet::new();
+    events.iter().any(|event| !addresses.insert((event.pubkey, event.identifier())))
 }
 
 /// Takes what these events answer out of a filter: slots of one box, or boxes whose heads it selects. Returns whether

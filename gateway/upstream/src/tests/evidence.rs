@@ -276,6 +276,22 @@ async fn mail_gets_the_heads_of_all_boxes_although_the_answer_is_cut() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn mail_gets_all_slots_although_replaced_versions_fill_the_relays_limit() {
+    let (gateway, writer, tasks) = (Gateway::start().await, Keys::generate(), Tasks::new());
+    let slot = |name, age| events::event(&writer, 30_078, "", &[&["d", name]], events::now() - age);
+    let all = [slot("s01", 1), slot("s01", 2), slot("s02", 3)];
+    let script = Script { max_limit: 2, ..Script::default() }.limits(json!({"max_limit": 2}));
+    let relay = Relay::new(script, &all);
+
+    let access = Access::new(gateway.setup.options.clone());
+    let remote = gateway.setup.relays.get(&relay.url());
+    let client = remote.connect(&access, Purpose::Stream, &tasks).await.ok().unwrap();
+    let filter = json!({"kinds": [30_078], "#d": ["s01", "s02"]}).to_string();
+    let found = MailConnection::fetch(&client, &Filter::parse(&filter).unwrap()).await.unwrap();
+    assert!(found.iter().any(|event| event.identifier() == Some("s02")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_known_budget_is_not_reached_again() {
     let gateway = Gateway::start().await;
     let first = heavy_notes(&Keys::generate());

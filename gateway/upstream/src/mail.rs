@@ -162,6 +162,13 @@ async fn next_event(mut subscription: Subscription) -> Option<(Event, Subscripti
 fn pages(filter: &Filter, max_events: Option<u64>) -> Vec<Filter> {
     let [(letter, slots)] = filter.tags.as_slice() else { return vec![filter.clone()] };
     let size = max_events.and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
+
+    // A filter with several boxes selects one slot of each.
+    if let Some(authors) = filter.authors.as_ref().filter(|authors| authors.len() > 1) {
+        let page = |part: &[PublicKey]| Filter { authors: Some(part.to_vec()), ..filter.clone() };
+        return authors.chunks(size.max(1)).map(page).collect();
+    }
+
     let page =
         |slots: &[String]| Filter { tags: vec![(*letter, slots.to_vec())], ..filter.clone() };
     slots.chunks(size.max(1)).map(page).collect()

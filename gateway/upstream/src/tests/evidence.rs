@@ -257,7 +257,7 @@ async fn mail_gets_all_slots_of_a_letter_that_exceeds_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn mail_gets_the_heads_of_all_boxes_although_the_answer_is_cut() {
+async fn mail_gets_the_heads_of_all_boxes_despite_a_budget_or_a_low_limit() {
     let (gateway, tasks) = (Gateway::start().await, Tasks::new());
     let text = "x".repeat(40_000);
     let head = |_| events::event(&Keys::generate(), 30_078, &text, &[&["d", "s00"]], events::now());
@@ -265,13 +265,18 @@ async fn mail_gets_the_heads_of_all_boxes_although_the_answer_is_cut() {
     let authors = Vec::from_iter(all.iter().map(|head| head.pubkey.to_hex()));
     let filter = json!({"kinds": [30_078], "authors": authors, "#d": ["s00"]}).to_string();
 
-    for is_named in [true, false] {
-        let relay = Relay::new(with_budget(is_named, Script::default()), &all);
+    let low_limit = Script { max_limit: 10, ..Script::default() }.limits(json!({"max_limit": 10}));
+    for (name, script) in [
+        ("named budget", with_budget(true, Script::default())),
+        ("silent budget", with_budget(false, Script::default())),
+        ("low limit", low_limit),
+    ] {
+        let relay = Relay::new(script, &all);
         let access = Access::new(gateway.setup.options.clone());
         let remote = gateway.setup.relays.get(&relay.url());
         let client = remote.connect(&access, Purpose::Stream, &tasks).await.ok().unwrap();
         let found = MailConnection::fetch(&client, &Filter::parse(&filter).unwrap()).await;
-        assert_eq!(found.map(|events| events.len()), Ok(all.len()), "named: {is_named}");
+        assert_eq!(found.map(|events| events.len()), Ok(all.len()), "{name}");
     }
 }
 

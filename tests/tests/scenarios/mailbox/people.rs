@@ -116,6 +116,12 @@ async fn a_confirmed_admin_with_proof_of_a_newer_epoch_signs_nothing_until_it_ha
     reaches_epoch(&bob, 2).await;
     ada.interrupt().await;
     publish(&bob, &notes(1, "in the new epoch")).await;
+    // A report counts only if it is dated after the last one of the lost state. The status never shows a future date.
+    members_until(&bob, "the admin's last report is in the past", |list| {
+        let reported_at = list["mailbox"]["members"][0]["reported_at"].as_u64();
+        reported_at.is_some_and(|at| at + 2 < events::now())
+    })
+    .await;
     bob.interrupt().await;
     move_to_new_machine(&mut ada, &file).await;
 

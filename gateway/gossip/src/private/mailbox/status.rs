@@ -42,6 +42,9 @@ pub struct MailboxStatus {
     /// The other members that are known to have a mailbox, and the number of the rest.
     pub members: Vec<MailReach>,
     pub members_without: usize,
+    /// The number of those with a mailbox, also while this one is off.
+    #[serde(default)]
+    pub members_with: usize,
     /// There are such members, they know of this mailbox, and nothing waits here for them.
     pub is_safe_to_stop: bool,
     /// That, or why not, as a sentence.
@@ -112,6 +115,7 @@ impl TopicMailbox {
                 .count()
                 .saturating_sub(members.len()),
             members,
+            members_with: machine.count_others(),
             ..MailboxStatus::default()
         });
         let obstacle = self.obstacle(&status, awaits_renewal);

@@ -86,6 +86,12 @@ impl Mailbox {
         self.cards_of_partners().iter().map(|card| card.member).collect()
     }
 
+    /// How many other members are known to have a mailbox, whether or not this gateway has one.
+    pub fn count_others(&self) -> usize {
+        let active = self.saved.cards.active(&self.situation.epochs);
+        active.iter().filter(|card| card.member != self.me).count()
+    }
+
     /// Whether a member with a mailbox has heard of this one since it was turned on. Until then nobody reads its mail.
     pub fn is_announced(&self) -> bool {
         !self.saved.is_unannounced

@@ -191,6 +191,7 @@ impl GatewayCore {
     pub fn sync_services(&self) -> SyncServices {
         let Self { ingest, store, private, client_options, relays, .. } = self.clone();
         SyncServices {
+            receipts: Arc::new(self.store.upstream_tables()),
             ingest,
             reader: store.clone(),
             sending: store,

@@ -14,7 +14,8 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target, sending::SendStore,
+    EventReader, Ingest, Outcome, PrivateTopics, StoreError, Target, UpstreamStore,
+    sending::SendStore,
 };
 use nostr_gateway_protocol::{EventId, Filter, TopicName};
 use nostr_gateway_sys::{pacer::Pacer, plural::pluralize, tasks::Tasks};
@@ -65,6 +66,7 @@ pub struct SyncServices {
     pub ingest: Ingest,
     pub reader: Arc<dyn EventReader>,
     pub sending: Arc<dyn SendStore>,
+    pub receipts: Arc<dyn UpstreamStore>,
     pub private: PrivateTopics,
     pub options: RelayClientOptions,
     pub relays: Relays,
@@ -362,7 +364,8 @@ struct SyncRun<'r> {
     client: &'r Connection,
     source: &'r IntakeSource,
     /// Sent events that are not recorded yet.
-    accepted: &'r Mutex<Vec<EventId>>,
+    /// Each with whether it is an owner's.
+    accepted: &'r Mutex<Vec<(EventId, bool)>>,
 }
 
 impl SyncRun<'_> {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use nostr_gateway_pipeline::{Role, Scope, StoreError, StreamRelay, sending::Answers};
+use nostr_gateway_pipeline::{Receipt, Role, Scope, StoreError, StreamRelay, sending::Answers};
 use nostr_gateway_protocol::{Event, EventId, Filter};
 use tokio::time::{Instant, sleep};
 
@@ -56,14 +56,22 @@ impl SyncRun<'_> {
         Ok(others)
     }
 
-    /// Records what the relay has accepted, so that no stream lists it as unsent any longer.
+    /// Records what the relay has accepted, so that no stream lists it as unsent any longer, and so that owners see
+    /// where their events are.
     pub(super) async fn save_accepted(&self) -> Result<(), StoreError> {
         let accepted = std::mem::take(&mut *self.accepted.lock());
-        let relay = StreamRelay { stream: SYNC_NAME.into(), url: self.source.url.clone() };
-        self.parts
-            .sending
-            .save_answers(relay, None, Answers { accepted, dropped: Vec::new() })
-            .await
+        let url = &self.source.url;
+
+        let of_owners = accepted.iter().filter(|(_, is_of_owner)| *is_of_owner);
+        let receipts = Vec::from_iter(of_owners.map(|(id, _)| Receipt { id: *id, refusal: None }));
+        if !receipts.is_empty() {
+            self.parts.receipts.save_receipts(url.clone(), receipts).await?;
+        }
+
+        let relay = StreamRelay { stream: SYNC_NAME.into(), url: url.clone() };
+        let accepted = accepted.into_iter().map(|(id, _)| id).collect();
+        let answers = Answers { accepted, dropped: Vec::new() };
+        self.parts.sending.save_answers(relay, None, answers).await
     }
 
     /// Sends events to the relay, except those that are never shared.
@@ -155,7 +163,9 @@ impl SyncRun<'_> {
             match client.send(&offer.outgoing, self.look_up(offer.outgoing.event.id)).await {
                 SendResult::Accepted { .. } => {
                     self.counts.change().sent += 1;
-                    self.accepted.lock().push(offer.outgoing.event.id);
+                    self.accepted
+                        .lock()
+                        .push((offer.outgoing.event.id, offer.outgoing.is_of_owner));
                 }
                 SendResult::Withheld(_)
                 | SendResult::Refused { refusal: PublishRefusal::Expiring, .. } => {

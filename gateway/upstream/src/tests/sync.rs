@@ -52,6 +52,7 @@ pub async fn sync_as(
         ingest: setup.ingest.clone(),
         reader: setup.reader.clone(),
         sending: setup.sending.clone(),
+        receipts: setup.store.clone(),
         private: setup.private.clone(),
         options: setup.options.clone(),
         relays: setup.relays.clone(),

@@ -23,11 +23,13 @@
 
 pub mod admin;
 pub mod app;
+mod autostart;
 #[allow(rustdoc::all, reason = "its comments are help texts")]
 pub mod cli;
 #[allow(rustdoc::all, reason = "its comments are help texts")]
 pub mod commands;
 pub mod config;
+mod first_steps;
 mod log_queue;
 pub mod owners;
 pub mod page;

@@ -29,6 +29,8 @@ pub enum Actor {
     Admin(PublicKey),
     /// A file was edited directly.
     File,
+    /// The gateway itself, as a setting asks.
+    Schedule,
 }
 
 impl Actor {
@@ -38,6 +40,7 @@ impl Actor {
             Self::Page => "page",
             Self::Admin(_) => "nip86",
             Self::File => "file",
+            Self::Schedule => "schedule",
         }
     }
 }

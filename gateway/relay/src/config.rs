@@ -50,7 +50,7 @@ section! {
         /// Accept protected events (NIP-70) on `/` that enter no private topic. They are not shared, and
         /// clients do not show that.
         store_protected: bool = false, Switch;
-        /// The name that clients show (NIP-11). Changes made over HTTP (NIP-86) override `name`,
+        /// The name that clients show (NIP-11). It needs no restart. Changes made over HTTP (NIP-86) override `name`,
         /// `description` and `icon`.
         name: String = "nostr-gateway".to_owned(), Text(checks::any);
         /// The description that clients show.
@@ -99,7 +99,7 @@ section! {
         /// has signed in can change anything.
         page: bool = true, Switch;
         /// Let the web page load profile pictures and the pictures in notes. Their servers, which the
-        /// authors choose, learn your IP address and when you read. Visitors never get pictures.
+        /// authors choose, learn your IP address and when you read. Visitors never get pictures. It needs no restart.
         page_pictures: bool = false, Switch;
     }
 }

@@ -119,6 +119,8 @@ pub struct Relay {
     /// Search is enabled (NIP-50).
     pub search: bool,
     pub metrics: Arc<Metrics>,
+    /// The present value of `relay.name`, which a reload can change.
+    pub name: Box<dyn Fn() -> String + Send + Sync>,
     /// The current problem that `/health` reports, if any.
     pub health: Health,
 }

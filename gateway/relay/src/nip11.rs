@@ -12,6 +12,7 @@ const ALWAYS: [u16; 11] = [1, 9, 11, 17, 40, 42, 45, 59, 62, 70, 77];
 /// Input for the document.
 pub(super) struct About<'a> {
     pub config: &'a RelayConfig,
+    pub name: &'a str,
     pub limits: &'a Limits,
     pub access: &'a AccessConfig,
     pub rules: &'a Rules,
@@ -40,7 +41,7 @@ pub(super) fn document(about: &About<'_>, scope: &Scope) -> String {
         None => configured.to_owned(),
     };
     let (name, description) =
-        (field("name", &config.name), field("description", &config.description));
+        (field("name", about.name), field("description", &config.description));
     let (name, description) = match scope {
         Scope::All => (name, description),
         Scope::Topic(topic) => {

@@ -45,7 +45,9 @@ use file_key::Source;
 use index::Index;
 use keyring::Keyring;
 use plan::{Found, Plan};
-pub use probe::{Probed, probe, probe_backup, probe_next_start, probe_open, watched_files};
+pub use probe::{
+    Probed, key_file, probe, probe_backup, probe_next_start, probe_open, watched_files,
+};
 use worker::Worker;
 
 /// Environment variable with the directory of the systemd credentials.

@@ -88,6 +88,12 @@ pub fn probe_next_start(
     probe_backup(config, data_dir, data_dir)
 }
 
+/// The file with the key of `secrets.age`.
+pub fn key_file(config: &SecretsConfig, data_dir: &Path) -> PathBuf {
+    let given = Source::given(config, credentials().as_deref());
+    given.unwrap_or_else(|| Source::beside(data_dir)).path().to_owned()
+}
+
 /// The files on which the result of [`probe_next_start`] depends.
 pub fn watched_files(config: &SecretsConfig, data_dir: &Path) -> Vec<PathBuf> {
     let own = [file::FILE, file_key::FILE, index::FILE].map(|name| data_dir.join(name));

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::plural::pluralize;
+use crate::{first_steps, plural::pluralize};
 
 pub(super) struct Banner {
     pub relay: SocketAddr,
@@ -73,16 +73,9 @@ impl std::fmt::Display for Banner {
             pluralize(self.events, "event", "events"),
             self.data_dir
         )?;
-        if self.is_first_start {
-            writeln!(f, "next steps")?;
-            writeln!(f, "  1. Add ws://{} to the relays of your Nostr client.", self.relay)?;
-            writeln!(
-                f,
-                "  2. Get the notes of the people you follow: nostr-gateway timeline on NPUB"
-            )?;
-            if self.page.is_some() {
-                writeln!(f, "  3. Join or create a topic on the page: nostr-gateway open")?;
-            }
+        if self.is_first_start && self.page.is_some() {
+            let [open, connect] = first_steps::after_start(&self.relay.to_string());
+            writeln!(f, "next steps\n  1. {open}\n  2. {connect}")?;
         }
         writeln!(f, "ready")
     }

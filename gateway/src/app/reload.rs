@@ -1,5 +1,5 @@
-//! Reloads the configuration while the gateway runs. Changes to streams, joined topics, routes and the outbox take effect
-//! at once, all others after a restart. An invalid configuration changes nothing.
+//! Reloads the configuration while the gateway runs. Changes to streams, joined topics, routes, the outbox and
+//! the settings in [`take_simple_settings`] take effect at once, all others after a restart. An invalid configuration changes nothing.
 //!
 //! The file is polled twice a second. File system notifications do not work on network mounts, nor with the
 //! symbolic links through which mounted configurations are swapped.
@@ -14,6 +14,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::gateway_core::routes;
@@ -47,6 +48,8 @@ pub struct Reload {
     /// The configuration in effect, except for the streams. It is locked during a reload, so that only one
     /// runs at a time.
     running: tokio::sync::Mutex<Config>,
+    /// A copy of `running`, for parts that read a setting each time they need it.
+    in_effect: watch::Sender<Arc<Config>>,
     /// Those of the last valid file, which a restart would use.
     next_secrets: Mutex<SecretsConfig>,
     /// The effects of the last valid file, which are in the log.
@@ -158,6 +161,7 @@ impl Reload {
             next_secrets,
             logged_effects: Mutex::default(),
             sources,
+            in_effect: watch::Sender::new(Arc::new(running.clone())),
             running: tokio::sync::Mutex::new(running),
             parts,
             state,
@@ -176,6 +180,15 @@ impl Reload {
 
     pub fn state(&self) -> ReloadState {
         self.state.lock().clone()
+    }
+
+    pub fn in_effect(&self) -> Arc<Config> {
+        self.in_effect.borrow().clone()
+    }
+
+    /// Reports each reload.
+    pub fn subscribe(&self) -> watch::Receiver<Arc<Config>> {
+        self.in_effect.subscribe()
     }
 
     pub fn next_secrets(&self) -> SecretsConfig {
@@ -208,6 +221,8 @@ impl Reload {
             Ok(applied) => applied,
             Err(error) => return Err(self.record_failure(vec![error.to_string()])),
         };
+        take_simple_settings(&mut running, &loaded.config);
+        self.in_effect.send_replace(Arc::new(running.clone()));
         self.next_secrets.lock().clone_from(&loaded.config.secrets);
         let needs_restart = needing_restart(&running, &loaded.config);
         if let Some(file) = &loaded.file {
@@ -344,6 +359,13 @@ impl Reloading {
         }
         applied
     }
+}
+
+/// Takes the settings that their parts read from [`Reload::in_effect`].
+fn take_simple_settings(running: &mut Config, next: &Config) {
+    running.relay.name.clone_from(&next.relay.name);
+    running.relay.page_pictures = next.relay.page_pictures;
+    running.storage.daily_backups = next.storage.daily_backups;
 }
 
 /// The topics to which events published on `/` are routed.

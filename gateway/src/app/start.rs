@@ -20,7 +20,7 @@ use super::{
     restore::RestoreService,
 };
 use crate::{
-    commands::{Gateway, Running},
+    commands::{Gateway, Running, backup::DailyBackups},
     config::{Config, SetBy, Sources},
     data_dir::DataDir,
     gossip::{self, Gossip, StartGossip, VisitRules},
@@ -77,11 +77,12 @@ impl App {
         let banner = startup.banner(&ports, &gossip)?;
 
         let (restores, restore_requests) = RestoreService::new();
-        let sessions = Arc::new(Sessions::default());
+        let sessions = Arc::new(Sessions::load(data_dir.path()));
         let sites = Sites::new(&startup.local);
         let site_requests = sites.requests.clone();
         let secrets =
             SecretsMonitor::new(data_dir.path().into(), startup.secrets.location(), reload.clone());
+        let daily_backups = Arc::new(DailyBackups::default());
         let problems = startup.watch_problems(
             &gossip,
             [
@@ -89,6 +90,7 @@ impl App {
                 owners.clone(),
                 reload.clone(),
                 files.clone(),
+                daily_backups.clone(),
                 Arc::new(secrets.clone()),
                 Arc::new(ports.missing_addresses),
                 Arc::new(ports.tls_health),
@@ -118,8 +120,10 @@ impl App {
             problems: problems.clone(),
             counted: Default::default(),
         });
+        let backing_up = daily_backups.run(gateway.clone(), reload.subscribe());
+        startup.spawn_until_stop("daily backups", backing_up);
         let page = if config.relay.page {
-            Some(startup.start_page(gateway.clone(), sessions))
+            Some(startup.start_page(gateway.clone(), sessions, reload.clone()))
         } else {
             None
         };
@@ -132,6 +136,7 @@ impl App {
             site_requests,
             files,
             problems: problems.clone(),
+            reload: reload.clone(),
         };
         let relay = Arc::new(startup.relay(&gossip, services));
         let listener = Listener {

@@ -1,7 +1,4 @@
-//! `nostr-gateway config set` and `config unset`. They are no commands of the control socket or the page,
-//! because settings name files and decide who has access.
-
-mod preview;
+//! `nostr-gateway config set` and `config unset`. They write the file themselves, because a system service may not.
 
 use std::path::Path;
 
@@ -12,9 +9,12 @@ use super::{
     Failure, GlobalArgs, Outcome, PreviewFlags, config_editor::ConfigEditor, session, topic_names,
 };
 use crate::{
-    commands::config_file::effect,
-    commands::proxy::relays_added,
-    config::{Config, ConfigFile, system, toml_file::format_value},
+    commands::{
+        config_file::effect,
+        proxy::relays_added,
+        setting::{Database, SettingChange},
+    },
+    config::{Config, system, toml_file::format_value},
     protocol::{TopicName, input},
 };
 
@@ -52,7 +52,8 @@ fn check_new_topics(before: &Config, typed: &Value, data_dir: &Path) -> Outcome 
     let names: Vec<TopicName> = serde_json::from_value(typed.clone()).map_err(Failure::usage)?;
     for name in names.iter().filter(|name| !before.topics.join.contains(name)) {
         if let Err(why) = input::new_topic_name(name)
-            && !(may_read_database(data_dir) && topic_names::was_used(name, data_dir))
+            && !(database_of(data_dir) == Database::Readable
+                && topic_names::was_used(name, data_dir))
         {
             return Err(Failure::usage(format!(
                 "{why}\nif it really is a topic's name, add --force"
@@ -62,55 +63,49 @@ fn check_new_topics(before: &Config, typed: &Value, data_dir: &Path) -> Outcome 
     Ok(())
 }
 
-/// Root would create files beside a closed database that the service cannot use.
-fn may_read_database(data_dir: &Path) -> bool {
-    session::is_held(data_dir) || !system::is_foreign_to_root(data_dir)
+fn database_of(data_dir: &Path) -> Database {
+    if session::is_held(data_dir) || !system::is_foreign_to_root(data_dir) {
+        Database::Readable
+    } else {
+        Database::Foreign
+    }
 }
 
 /// Without a new value, removes the key.
 fn change(args: &KeyArgs, new: Option<&SetArgs>, global: &GlobalArgs) -> Outcome {
     let (key, editor) = (args.key.as_str(), ConfigEditor::open(global)?);
-    let mut file = ConfigFile::open(&editor.sources)?;
-    let before = file.load_with_own(key).map(|loaded| loaded.config).unwrap_or_default();
-    let value = new.map(|new| file.set(key, &new.value)).transpose()?;
-    if value.is_none() {
-        file.unset(key)?;
-    }
-
-    // The preview is about the typed value, which applies as soon as nothing overrides it.
-    let loaded = file.load_with_own(key)?;
-    let set_by = file.load()?.provenance.of(key).clone();
-    let path = file.path().to_owned();
+    let change = SettingChange::prepare(&editor.sources, key, new.map(|new| new.value.as_str()))?;
+    let SettingChange { before, after, value, .. } = &change;
 
     if key == "topics.join"
         && new.is_some_and(|new| !new.force)
-        && let Some(typed) = &value
+        && let Some(typed) = value
     {
-        check_new_topics(&before, typed, &loaded.data_dir)?;
+        check_new_topics(before, typed, &after.data_dir)?;
     }
 
     if editor.is_live {
-        editor.session.require_proxy(&relays_added(&before, &loaded.config))?;
+        editor.session.require_proxy(&relays_added(before, &after.config))?;
     }
 
     let known = before.warnings();
-    for warning in loaded.config.warnings().iter().filter(|warning| !known.contains(warning)) {
+    for warning in after.config.warnings().iter().filter(|warning| !known.contains(warning)) {
         eprintln!("warning: {warning}");
     }
-    let preview = preview::of_change(key, &before, &loaded)
-        .note_if(set_by.overrides_file(), format!("that applies only to a start without {set_by}"));
-    if !args.flags.announce(&preview)? {
+    if !args.flags.announce(&change.preview(database_of(&after.data_dir)))? {
         return Ok(());
     }
 
+    let SettingChange { file, value, overridden_by, .. } = change;
+    let path = file.path().to_owned();
     file.save()?;
     drop(file);
-    // The value is left out: a URL may contain a password.
-    let action = if value.is_some() { "config_set" } else { "config_unset" };
+
+    let action = SettingChange::action(value.is_some());
     let reloaded = editor.apply(Some((action, json!({ "key": key }))))?;
     let needs_restart =
         reloaded.is_some_and(|reloaded| reloaded.needs_restart.iter().any(|other| other == key));
-    let overridden_by = set_by.overrides_file().then(|| set_by.to_string());
+    let overridden_by = overridden_by.map(|source| source.to_string());
     let reply = json!({
         "key": key, "value": value, "file": path.to_string_lossy(), "running": editor.is_live,
         "needs_restart": needs_restart, "overridden_by": overridden_by,

@@ -2,12 +2,7 @@
 
 use clap::Command;
 
-/// The first start ends with the same steps.
-const FIRST_STEPS: &str =
-    "  1. nostr-gateway run, and add ws://127.0.0.1:4869 to the relays of your Nostr client
-  2. nostr-gateway timeline on NPUB, to get the notes of the people you follow
-  3. nostr-gateway open, to join or create a topic on the page
-";
+use crate::first_steps;
 
 /// The headings and their commands. Within a group, they have the order of their definition.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -49,8 +44,10 @@ pub(super) fn with_daily_commands(command: Command) -> Command {
 
 fn with_lists(command: Command, groups: &[(&str, &[&str])]) -> Command {
     let style = *command.get_styles().get_header();
-    let mut template =
-        format!("{{about-with-newline}}\n{style}First steps:{style:#}\n{FIRST_STEPS}\n");
+    let [open, connect] = first_steps::after_start("127.0.0.1:4869");
+    let mut template = format!("{{about-with-newline}}\n{style}First steps:{style:#}\n");
+    template +=
+        &format!("  1. Start it with `nostr-gateway run`.\n  2. {open}\n  3. {connect}\n\n");
     template += "{usage-heading} {usage}\n\n";
     for (heading, names) in groups {
         // Clap renders each list, so that it has the usual colors and fits the terminal.

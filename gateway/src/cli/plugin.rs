@@ -19,12 +19,12 @@ use serde_json::{Value, json};
 
 use super::{Failure, GlobalArgs, Outcome, Output, PreviewFlags, Session, session};
 use crate::{
-    audit::{Actor, Audit},
+    audit::Actor,
     commands::{
         hiding::Hidden,
         plugin::{
             PluginForget, PluginLift, PluginList, PluginLog, PluginRescan, PluginShow, Plugins,
-            choices::VersionChange, details, requirements, state, table_of,
+            choices::VersionChange, details, removal, requirements, state, table_of,
         },
         preview::Preview,
     },
@@ -307,12 +307,7 @@ impl PluginDirs {
 
     fn preview_of_removal(&self, id: &str, keep_data: bool) -> Preview {
         let Ok(Some(folder)) = installed::find(&self.dir, id) else { return Preview::default() };
-        Preview::of(format!("deletes {}, with the plugin's settings and lists", folder.display()))
-            .note_if(
-                !keep_data,
-                "its stored data and downloads are deleted, too; `plugin disable` keeps all",
-            )
-            .note("what it hides is shown again, but kept back from relays")
+        removal::preview(&folder, keep_data)
     }
 
     fn remove(&self, id: &str, keep_data: bool) -> Result<CommandOutput, CommandFailure> {
@@ -324,15 +319,12 @@ impl PluginDirs {
         if installed::has_shadow(&self.dir, id) {
             self.remove(&installed::shadow_id(id), false)?;
         }
-        let folder = installed::remove(&self.dir, id)?;
-        let details = json!({ "id": id, "keep_data": keep_data });
-        Audit::new(&self.data_dir).record(Actor::Operator, "plugin_remove", details);
-        self.change(id, GrantChange::Forget)?;
+        let folder = removal::uninstall(&self.dir, &self.data_dir, Actor::Operator, id, keep_data)
+            .map_err(|failure| CommandFailure(failure.error))?;
         self.show_hidden(id, hidden);
         self.rescan(Some(&folder))?;
         if !keep_data {
-            // Most plugins have none.
-            let _ = std::fs::remove_dir_all(self.data_dir.join(plugins::DOWNLOADS_DIR).join(id));
+            removal::delete_downloads(&self.data_dir, id);
             match &self.running {
                 Some(session) => drop(session.ask(&PluginForget { id: id.to_owned() })?),
                 None => store::forget_plugin(&self.data_dir, id)?,

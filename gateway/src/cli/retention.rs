@@ -11,16 +11,14 @@ use serde_json::{Value, json};
 use super::{Failure, GlobalArgs, Outcome, Output, print};
 use crate::{
     clock::unix_now,
-    commands::preview::settings::limits_of,
-    commands::{format, preview::unsent_note, topic::all_moderators},
-    config::{Config, Loaded},
-    data_dir::{DataDir, DataDirError, replace},
-    plugins,
-    plural::pluralize,
-    store::{
-        EventSummary, KindSummaries, RetentionConfig, RetentionForecast, RetentionSettings,
-        forecast_retention,
+    commands::{
+        format,
+        preview::{settings::limits_of, unsent_note},
+        setting::forecast,
     },
+    config::Config,
+    plural::pluralize,
+    store::{EventSummary, KindSummaries, RetentionConfig, RetentionForecast},
 };
 
 /// The table sums up further kinds of a cause in one row.
@@ -50,35 +48,6 @@ pub(super) fn run(args: &RetentionArgs, global: &GlobalArgs) -> Outcome {
     } else {
         print(&to_text(&forecast, &causes, now))
     }
-}
-
-pub(super) fn forecast(loaded: &Loaded, now: u64) -> Result<RetentionForecast, String> {
-    let Loaded { config, data_dir, .. } = loaded;
-    let database = data_dir.join("gateway.db");
-    if !database.exists() && !replace::is_begun(data_dir) {
-        return Err(format!(
-            "there is no database in {}; name another data directory with --data-dir",
-            data_dir.display()
-        ));
-    }
-    // Without a running gateway, the lock keeps one from starting and migrating the database.
-    let _lock = match DataDir::open(data_dir) {
-        Ok(locked) => Some(locked),
-        Err(DataDirError::InUse(_)) => None,
-        Err(error) => return Err(error.to_string()),
-    };
-    let (plugins_dir, _) = plugins::dir(&config.plugins, data_dir);
-    let mut admitted = config.access.pubkeys.clone();
-    admitted.extend(all_moderators(&plugins_dir).into_iter().map(|(_, key)| key));
-    let settings = RetentionSettings {
-        rules: &config.retention,
-        storage: &config.storage,
-        owners: &config.relay.owners,
-        admitted: &admitted,
-        used_lists: &plugins::used_lists::of_installed(&plugins_dir, data_dir),
-    };
-    forecast_retention(data_dir, &settings, now)
-        .map_err(|error| format!("cannot read the database {}: {error}", database.display()))
 }
 
 /// Expiry, a rule or the size limit, with what it would remove.

@@ -29,6 +29,28 @@ pub enum Reply {
     Lines(BoxStream<'static, Line>),
 }
 
+impl Reply {
+    /// Waits for the result, and passes the progress to a function.
+    ///
+    /// # Errors
+    /// Those of the command.
+    pub async fn finish(self, mut progress: impl FnMut(Value)) -> Result<Value, CommandError> {
+        let mut lines = match self {
+            Self::Done(done) => return Ok(done),
+            Self::Refused(error) => return Err(error),
+            Self::Lines(lines) => lines,
+        };
+        while let Some(line) = lines.next().await {
+            match line {
+                Line::Progress(step) => progress(step),
+                Line::Done(done) => return Ok(done),
+                Line::Refused(error) => return Err(error),
+            }
+        }
+        Err(CommandError::failed("the gateway is stopping"))
+    }
+}
+
 /// A line of a reply with progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -26,6 +26,7 @@ pub mod proxy;
 pub mod refused;
 pub mod review;
 pub mod rules;
+pub mod setting;
 pub mod status;
 pub mod sync;
 #[cfg(test)]
@@ -48,6 +49,7 @@ pub(crate) const GROUPS: &[&[Entry]] = &[
     status::ALL,
     problem::ALL,
     config_file::ALL,
+    setting::ALL,
     topic::ALL,
     owner::ALL,
     phone::ALL,

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{Audited, Command, CommandError, Context, Entry, entry};
+use super::{Audited, Command, CommandError, Context, Entry, Needs, entry};
 use crate::{
     page::{Sessions, TOKEN_LIFETIME},
     plural::pluralize,
+    tasks,
 };
 
 pub const ALL: &[Entry] = &[entry::<PageToken>(""), entry::<PageSignOut>("")];
@@ -57,10 +58,15 @@ pub struct SignedOut {
 
 impl Command for PageSignOut {
     const NAME: &str = "page_sign_out";
+    const NEEDS: Needs = Needs::Store;
     type Reply = SignedOut;
 
     async fn run(&self, gateway: &Context) -> Result<SignedOut, CommandError> {
-        Ok(SignedOut { ended: page(gateway)?.1.close_all() })
+        // Sessions outlast a stop of the gateway, and a time in which the page is off.
+        let in_use = page(gateway).ok().map(|(_, sessions)| sessions.clone());
+        let data_dir = gateway.data_dir.clone();
+        let close = move || in_use.unwrap_or_else(|| Sessions::load(&data_dir).into()).close_all();
+        Ok(SignedOut { ended: tasks::blocking(close).await?? })
     }
 
     fn audit(&self, reply: Option<&SignedOut>) -> Audited {

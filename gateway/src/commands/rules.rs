@@ -287,6 +287,10 @@ impl Command for Allow {
         rights_text(&reply.rights)
     }
 
+    fn page_role(&self) -> Option<Role> {
+        self.0.key.map(|_| Role::Operator)
+    }
+
     fn text(&self, Changed { target, was_banned, .. }: &Changed) -> String {
         let unbanned = if *was_banned == Some(true) { "no longer banned, and " } else { "" };
         let effect = match target {
@@ -321,6 +325,10 @@ impl Command for Unallow {
 
     fn advice(&self, reply: &Changed) -> Option<String> {
         rights_text(&reply.rights)
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        self.0.key.map(|_| Role::Operator)
     }
 
     fn text(&self, Changed { target, already, .. }: &Changed) -> String {

@@ -15,7 +15,7 @@ use crate::{
         deliveries::{Channel, Destination},
     },
     tasks,
-    upstream::relays::Reached,
+    upstream::relays::{Purpose, Reached},
 };
 
 /// Attempts in flight for each channel, so that dead relays do not delay direct messages.
@@ -210,7 +210,7 @@ impl OwnerService {
             _ if !self.outbox().config.enabled => (Err(OUTBOX_OFF.into()), MAX_RELAY_BACKOFF_S),
             Channel::Outbox => (self.choose_relays(&to, &events).await, MAX_RELAY_BACKOFF_S),
             Channel::Relay | Channel::Stream => {
-                (self.send_to_relay(&to, &events).await, MAX_RELAY_BACKOFF_S)
+                (self.send_to_relay(&to, &events, Purpose::Delivery).await, MAX_RELAY_BACKOFF_S)
             }
         };
         let Err(Retry { why, timing }) = result else { return Ok(()) };

@@ -5,6 +5,7 @@ mod answers;
 mod clients;
 pub mod config;
 mod dispatcher;
+mod fate;
 mod held;
 mod inboxes;
 mod lists;

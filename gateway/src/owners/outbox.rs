@@ -24,13 +24,13 @@ use crate::{
 };
 
 const MAX_MENTIONS: usize = 20;
-const MAX_RELAYS_PER_MENTION: usize = 4;
+pub(super) const MAX_RELAYS_PER_MENTION: usize = 4;
 const ARTICLE: u16 = 30_023;
 const REPORT: u16 = 1_984;
 const NO_RELAY_LIST: &str = "the owner has no relay list (kind 10002) with a usable write relay";
 
 /// The users to notify. In lists, deletions and reports, a `p` tag is not a mention.
-fn mentions(event: &Event) -> Vec<PublicKey> {
+pub(super) fn mentions(event: &Event) -> Vec<PublicKey> {
     let notifies = event.kind == ARTICLE
         || event.class() == kinds::Class::Regular
             && !matches!(event.kind, kinds::DELETION | REPORT);

@@ -39,7 +39,7 @@ impl OwnerService {
 
         // Inboxes often demand authentication with any key, and then judge an event by its author.
         let relay = services.relays.get(url);
-        options.has_throwaway_key = purpose == Purpose::Delivery && relay.demands_auth();
+        options.has_throwaway_key = purpose != Purpose::Lookup && relay.demands_auth();
         let access = Access { is_guest: true, ..Access::new(options) };
         relay.connect(&access, purpose, &self.setup.tasks).await
     }
@@ -48,10 +48,11 @@ impl OwnerService {
         &self,
         to: &Destination,
         events: &[LocatedEvent],
+        purpose: Purpose,
     ) -> Result<(), Retry> {
         let was_anonymous = !self.setup.relays.relays.get(&to.target).demands_auth();
         let relay = self
-            .visit(&to.target, Purpose::Delivery)
+            .visit(&to.target, purpose)
             .await
             .map_err(|unavailable| retry(unavailable.error.to_string(), unavailable.retry_after))?;
         // Before sending, because a relay may store an event without answering.

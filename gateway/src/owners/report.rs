@@ -1,12 +1,12 @@
 //! Tells the user where an event went.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    InboxStatus, ListHistory, OwnerError, OwnerService, WaitStatus, inboxes::Inbox,
+    InboxStatus, ListHistory, OwnerError, OwnerService, WaitStatus, fate::Fate, inboxes::Inbox,
     messages::user_of, rule::Evidence,
 };
 use crate::{
@@ -88,6 +88,12 @@ pub struct EventLocation {
     pub streams: Vec<StreamVerdict>,
     #[serde(default)]
     pub waits: Vec<WaitStatus>,
+    /// The sum of the above, unless the reply is brief.
+    #[serde(default)]
+    fate: Option<Fate>,
+    /// The relays to which `owner send` may send it.
+    #[serde(default)]
+    can_send_to: BTreeSet<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -168,11 +174,20 @@ impl OwnerService {
             deliveries: Vec::new(),
             streams: Vec::new(),
             waits,
+            fate: None,
+            can_send_to: BTreeSet::new(),
         };
 
         let effort = if is_brief { Effort::Brief } else { Effort::Full };
+        let reports = self.ways().standing(&stored, effort).await?;
+        if !is_brief {
+            let fate = self.fate(&stored, &reports).await?;
+            location.can_send_to = self.relays_to_offer(&stored, &fate).await?;
+            location.fate = Some(fate);
+        }
+
         let mut mail = BTreeMap::<TopicName, Vec<MailReach>>::new();
-        for report in self.ways().standing(&stored, effort).await? {
+        for report in reports {
             location.waits.extend(report.owed(id).and_then(|owed| self.wait_of(owed)));
             match report.details {
                 Details::Topic(reach) => location.topics.push(reach),

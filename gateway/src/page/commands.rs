@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
@@ -11,8 +10,11 @@ use crate::{
     audit::Actor,
     clock::unix_now,
     commands::{
-        self, AnyCommand, Command, Gateway, Line, Reply, backup::Backup, review::ReviewList,
-        rules::Banned, status::Status,
+        self, AnyCommand, Command, Gateway, Reply,
+        backup::{self, Backup},
+        review::ReviewList,
+        rules::Banned,
+        status::Status,
     },
     protocol::kinds,
 };
@@ -68,35 +70,23 @@ pub(super) async fn status(gateway: &Arc<Gateway>) -> Result<Value, Failure> {
 /// Writes a backup without the key of the secrets into the data directory.
 pub(super) async fn backup(gateway: &Arc<Gateway>, role: Role) -> Result<Value, Failure> {
     role.require(Role::Operator)?;
-    let failed = |error| {
-        let why = format!("cannot create the folder for backups: {error}");
-        Failure::new(StatusCode::INTERNAL_SERVER_ERROR, why)
-    };
-    let folder = std::path::absolute(gateway.data_dir.join("backups")).map_err(failed)?;
-    tokio::fs::create_dir_all(&folder).await.map_err(failed)?;
+    let folder = backup::create_folder(&gateway.data_dir).await?;
     let file = folder.join(format!("gateway-{}.backup", unix_now()));
     execute(gateway, Box::new(Backup { file, with_key: false, sources: Default::default() })).await
 }
 
 /// A reply with progress becomes `{"done": …, "lines": […], "total": …}`.
 async fn execute(gateway: &Arc<Gateway>, command: Box<dyn AnyCommand>) -> Result<Value, Failure> {
-    let mut stream = match command.execute(gateway.clone(), Actor::Page).await {
-        Reply::Done(value) => return Ok(value),
-        Reply::Refused(error) => return Err(error.into()),
-        Reply::Lines(stream) => stream,
-    };
+    let reply = command.execute(gateway.clone(), Actor::Page).await;
+    let has_progress = matches!(reply, Reply::Lines(_));
+
     let (mut lines, mut total) = (Vec::new(), 0);
-    while let Some(line) = stream.next().await {
-        match line {
-            Line::Progress(line) => {
-                lines.extend((total < MAX_LINES).then_some(line));
-                total += 1;
-            }
-            Line::Done(done) => return Ok(json!({ "done": done, "lines": lines, "total": total })),
-            Line::Refused(error) => return Err(error.into()),
-        }
-    }
-    Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the gateway is stopping"))
+    let done = reply.finish(|line| {
+        lines.extend((total < MAX_LINES).then_some(line));
+        total += 1;
+    });
+    let done = done.await?;
+    Ok(if has_progress { json!({ "done": done, "lines": lines, "total": total }) } else { done })
 }
 
 #[cfg(test)]

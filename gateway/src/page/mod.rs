@@ -5,8 +5,10 @@
 
 mod assets;
 mod commands;
+mod overview;
 mod rates;
 mod responses;
+mod session_file;
 mod sessions;
 mod tools;
 
@@ -30,10 +32,12 @@ use serde_json::{Value, json};
 pub use sessions::{Sessions, TOKEN_LIFETIME};
 
 use crate::{
-    clock::unix_now,
+    app::Reload,
     commands::Gateway,
     relay::{Homepage, PAGE_PATH, RequestSource},
+    tasks,
 };
+pub use overview::ClientCount;
 use responses::{Answer, Failure};
 
 const MAX_BODY_BYTES: usize = 16 << 10;
@@ -58,8 +62,8 @@ pub struct Page {
     pub gateway: Arc<Gateway>,
     pub sessions: Arc<Sessions>,
     pub rates: Arc<RateHistory>,
-    /// `relay.page_pictures`.
-    pub pictures: bool,
+    pub reload: Arc<Reload>,
+    pub clients: ClientCount,
 }
 
 /// The URL at which a browser on this machine finds the page of a listener.
@@ -74,7 +78,7 @@ pub fn url(mut listener: SocketAddr) -> String {
 
 impl Homepage for Page {
     fn document(&self) -> Answer {
-        assets::document(self.pictures)
+        assets::document(self.reload.in_effect().relay.page_pictures)
     }
 
     fn answer(&self, request: Request<Incoming>, source: RequestSource) -> BoxFuture<'_, Answer> {
@@ -82,11 +86,12 @@ impl Homepage for Page {
     }
 
     fn trust(&self, headers: &HeaderMap, source: RequestSource) -> Option<BoxFuture<'static, ()>> {
-        match source {
-            RequestSource::Foreign => None,
-            RequestSource::LocalPage => Some(std::future::pending().boxed()),
-            RequestSource::RemotePage => Some(self.sessions.find(headers)?.ended().boxed()),
-        }
+        let ended = match source {
+            RequestSource::Foreign => return None,
+            RequestSource::LocalPage => std::future::pending().boxed(),
+            RequestSource::RemotePage => self.sessions.find(headers)?.ended().boxed(),
+        };
+        Some(self.clients.without(ended))
     }
 
     fn subprotocol(&self, headers: &HeaderMap) -> Option<HeaderValue> {
@@ -112,7 +117,9 @@ impl Page {
         let (head, body) = request.into_parts();
         let name = head.uri.path().strip_prefix(PAGE_PATH).unwrap_or_default();
         match head.method {
-            Method::GET | Method::HEAD => return assets::file(name).ok_or_else(Failure::not_found),
+            Method::GET | Method::HEAD => {
+                return assets::file(name, &head.headers).ok_or_else(Failure::not_found);
+            }
             Method::POST => {}
             _ => return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "GET or POST only")),
         }
@@ -124,11 +131,8 @@ impl Page {
         let is_long = role == Role::Operator && name == "command";
         let body = read(body, if is_long { MAX_COMMAND_BYTES } else { MAX_BODY_BYTES }).await?;
         let value = match name {
-            "sign-in" => return self.sign_in(&head.headers, &body),
-            "sign-out" => {
-                self.sessions.close(&head.headers);
-                json!({})
-            }
+            "sign-in" => return self.sign_in(head.headers, &body).await,
+            "sign-out" => self.sign_out(head.headers).await?,
             "overview" => self.overview(role).await?,
             "rates" => {
                 role.require(Role::Local)?;
@@ -143,9 +147,11 @@ impl Page {
         Ok(responses::json(StatusCode::OK, &value))
     }
 
-    fn sign_in(&self, headers: &HeaderMap, body: &[u8]) -> Result<Answer, Failure> {
+    async fn sign_in(&self, headers: HeaderMap, body: &[u8]) -> Result<Answer, Failure> {
         let token = parse::<Text>(body)?.text;
-        let session = self.sessions.open(&token, headers).ok_or_else(|| {
+        let sessions = self.sessions.clone();
+        let opened = tasks::blocking(move || sessions.open(&token, &headers)).await;
+        let session = opened.map_err(Failure::internal)?.ok_or_else(|| {
             let why = "this link was already used or has expired; run `nostr-gateway open` again";
             Failure::new(StatusCode::FORBIDDEN, why)
         })?;
@@ -155,21 +161,13 @@ impl Page {
         Ok(answer)
     }
 
-    /// What the page asks for every few seconds.
-    async fn overview(&self, role: Role) -> Result<Value, Failure> {
-        let mut overview = json!({ "role": role, "now": unix_now() });
-        if role > Role::Visitor {
-            overview["status"] = commands::status(&self.gateway).await?;
-            overview["withdrawals"] = json!(self.gateway.store.withdrawals());
-            overview["pictures"] = json!(self.pictures);
-            overview["has_owner"] = json!(!self.gateway.store.owners().all().is_empty());
-            let private = &self.gateway.private;
-            let rooms = private.names().into_iter().filter_map(|name| {
-                Some(json!({ "topic": name, "id": private.room(&name)?.id.to_string() }))
-            });
-            overview["rooms"] = rooms.collect();
-        }
-        Ok(overview)
+    async fn sign_out(&self, headers: HeaderMap) -> Result<Value, Failure> {
+        let sessions = self.sessions.clone();
+        let closed = tasks::blocking(move || sessions.close(&headers)).await;
+        closed.map_err(Failure::internal)?.map_err(|error| {
+            Failure::internal(format!("the session would return with the next start: {error}"))
+        })?;
+        Ok(json!({}))
     }
 }
 

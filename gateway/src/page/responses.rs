@@ -72,6 +72,10 @@ impl Failure {
         Self::new(StatusCode::NOT_FOUND, "not found")
     }
 
+    pub fn internal(message: impl ToString) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    }
+
     pub fn answer(self) -> Answer {
         json(self.status, &json!({ "error": self.message }))
     }

@@ -2,9 +2,14 @@
 //!
 //! A session has two secrets, and a request needs both. Scripts cannot read the cookie, but browsers send it
 //! to every port of the host. The key is kept in the page's storage, which only this port can read.
+//!
+//! The data directory has a hash and the end of each session, so that a restart signs no one out. A restore moves
+//! that file aside with the old data.
 
 use std::{
     collections::VecDeque,
+    io,
+    path::Path,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -16,6 +21,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::session_file::{SavedSession, SessionFile};
 use crate::protocol::hex;
 
 pub const TOKEN_LIFETIME: Duration = Duration::from_secs(5 * 60);
@@ -26,11 +32,13 @@ const KEY_HEADER: &str = "x-session-key";
 /// Pages cannot add headers to a websocket, so its subprotocol is this with the key.
 const KEY_PROTOCOL: &str = "session-key.";
 
-/// Kept in memory only: a restart ends all sessions.
-#[derive(Default)]
+/// The methods that change sessions write their file, and so block.
 pub struct Sessions {
+    /// Kept in memory only.
     tokens: Mutex<Secrets>,
     sessions: Mutex<Secrets>,
+    /// Locked during a change, so that changes reach the disk in their order.
+    file: Mutex<SessionFile>,
 }
 
 pub(super) struct NewSession {
@@ -40,6 +48,32 @@ pub(super) struct NewSession {
 }
 
 impl Sessions {
+    /// Reads the sessions of a data directory. Blocks.
+    pub fn load(data_dir: &Path) -> Self {
+        let file = SessionFile::of(data_dir);
+
+        // A session that ends later than a new one would is from a time when the clock was ahead.
+        let now = SystemTime::now();
+        let mut sessions = Secrets::default();
+        for SavedSession { hash, end } in file.read() {
+            if now < end && end <= now + SESSION_LIFETIME {
+                sessions.insert_hash(hash, end);
+            }
+        }
+        Self { tokens: Mutex::default(), sessions: Mutex::new(sessions), file: Mutex::new(file) }
+    }
+
+    /// Changes the sessions, and saves them.
+    fn change<T>(&self, change: impl FnOnce(&mut Secrets) -> T) -> io::Result<T> {
+        let file = self.file.lock();
+        let (result, saved) = {
+            let mut sessions = self.sessions.lock();
+            (change(&mut sessions), sessions.saved())
+        };
+        file.write(&saved)?;
+        Ok(result)
+    }
+
     pub fn new_token(&self) -> String {
         let token = random();
         self.tokens.lock().insert(&token, SystemTime::now() + TOKEN_LIFETIME);
@@ -47,10 +81,12 @@ impl Sessions {
     }
 
     /// Ends all sessions and withdraws all tokens. Returns the number of sessions.
-    pub fn close_all(&self) -> usize {
+    ///
+    /// # Errors
+    /// If they could not be removed from the disk, and so would return with the next start.
+    pub fn close_all(&self) -> io::Result<usize> {
         self.tokens.lock().0.clear();
-        let now = SystemTime::now();
-        self.sessions.lock().0.drain(..).filter(|entry| !entry.validity.left(now).is_zero()).count()
+        self.change(|sessions| std::mem::take(sessions).saved().len())
     }
 
     /// Uses up a token. `headers` are those of the request that brought it.
@@ -60,7 +96,11 @@ impl Sessions {
             return None;
         }
         let (key, secret) = (random(), random());
-        self.sessions.lock().insert(&format!("{key} {secret}"), now + SESSION_LIFETIME);
+        let both = format!("{key} {secret}");
+        if let Err(error) = self.change(|sessions| sessions.insert(&both, now + SESSION_LIFETIME)) {
+            tracing::warn!("cannot save the sessions of the web page: {error}");
+        }
+
         let is_https = origin(headers).starts_with("https:");
         let cookie = format!(
             "{}={secret}; Path=/; Max-Age={}; HttpOnly; SameSite=Strict{}",
@@ -79,10 +119,16 @@ impl Sessions {
         })
     }
 
-    pub(super) fn close(&self, headers: &HeaderMap) {
-        for both in credentials(headers) {
-            self.sessions.lock().take(&both, SystemTime::now());
+    pub(super) fn close(&self, headers: &HeaderMap) -> io::Result<()> {
+        // Anyone may ask for this, so only a real session costs a write.
+        if self.find(headers).is_none() {
+            return Ok(());
         }
+        self.change(|sessions| {
+            for both in credentials(headers) {
+                sessions.take(&both, SystemTime::now());
+            }
+        })
     }
 }
 
@@ -120,13 +166,24 @@ struct Secrets(VecDeque<Entry>);
 
 impl Secrets {
     fn insert(&mut self, secret: &str, end: SystemTime) {
+        self.insert_hash(Sha256::digest(secret).into(), end);
+    }
+
+    fn insert_hash(&mut self, hash: [u8; 32], end: SystemTime) {
         if self.0.len() == MAX_ENTRIES {
             self.0.pop_front();
         }
         let deadline = Instant::now() + end.duration_since(SystemTime::now()).unwrap_or_default();
         let validity = Validity { end, deadline, removed: CancellationToken::new() };
         let _removal = validity.removed.clone().drop_guard();
-        self.0.push_back(Entry { hash: Sha256::digest(secret).into(), validity, _removal });
+        self.0.push_back(Entry { hash, validity, _removal });
+    }
+
+    /// Those that are still valid.
+    fn saved(&self) -> Vec<SavedSession> {
+        let now = SystemTime::now();
+        let valid = self.0.iter().filter(|entry| !entry.validity.left(now).is_zero());
+        valid.map(|entry| SavedSession { hash: entry.hash, end: entry.validity.end }).collect()
     }
 
     fn position(&self, secret: &str, now: SystemTime) -> Option<usize> {
@@ -197,7 +254,8 @@ mod tests {
 
     #[test]
     fn a_session_is_found_among_odd_cookies_of_other_programs() {
-        let sessions = Sessions::default();
+        let dir = tempfile::tempdir().unwrap();
+        let sessions = Sessions::load(dir.path());
         let origin = HeaderValue::from_static("https://relay.example:8443");
         let mut headers = HeaderMap::from_iter([(ORIGIN, origin)]);
         let NewSession { key, cookie } = sessions.open(&sessions.new_token(), &headers).unwrap();
@@ -208,7 +266,24 @@ mod tests {
         assert!(sessions.find(&headers).is_none(), "without the key");
         headers.insert(KEY_HEADER, key.parse().unwrap());
         assert!(sessions.find(&headers).is_some());
-        sessions.close(&headers);
+        sessions.close(&headers).unwrap();
         assert!(sessions.find(&headers).is_none());
+    }
+
+    #[test]
+    fn a_saved_session_is_loaded_only_within_its_week() {
+        const MINUTE: Duration = Duration::from_secs(60);
+        let now = SystemTime::now();
+        for (end, is_loaded) in [
+            (now - MINUTE, false),
+            (now + MINUTE, true),
+            (now + SESSION_LIFETIME - MINUTE, true),
+            (now + SESSION_LIFETIME + MINUTE, false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            SessionFile::of(dir.path()).write(&[SavedSession { hash: [7; 32], end }]).unwrap();
+            let loaded = Sessions::load(dir.path()).close_all().unwrap();
+            assert_eq!(loaded, usize::from(is_loaded), "{end:?}");
+        }
     }
 }

@@ -31,6 +31,6 @@ pub(super) fn test_note() -> Result<Value, Failure> {
     let expiration = Tag::expiration(Timestamp::from(unix_now() + TEST_NOTE_LIFETIME_S));
     let note = EventBuilder::text_note("A test note from a gateway's page. It expires soon.");
     let note = note.tag(expiration).sign_with_keys(&Keys::generate());
-    let note = note.map_err(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    let note = note.map_err(Failure::internal)?;
     Ok(json!({ "event": note }))
 }

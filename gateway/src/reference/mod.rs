@@ -4,6 +4,7 @@
 //! The pages of settings and commands need private items, so `config` and `cli` generate them.
 
 mod capabilities;
+mod clients;
 // Other systems lack some metrics.
 #[cfg(target_os = "linux")]
 mod metrics;
@@ -22,7 +23,7 @@ fn in_repository(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
 }
 
-fn read(file: &str) -> String {
+pub fn read(file: &str) -> String {
     fs::read_to_string(in_repository(file)).expect(file)
 }
 

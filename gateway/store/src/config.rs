@@ -29,6 +29,9 @@ section! {
         /// Recent refusals that are kept for `nostr-gateway refused`. The same number of sporadic refusals is kept
         /// apart, so that a flood cannot displace them. 0 records none and deletes `refusals.db`.
         max_refusals: u64 = 100_000, Number(0, 10_000_000);
+        /// Write a backup each day into `backups/` in the data directory, and keep this many; 0 writes none. They
+        /// lack the key of the secrets and the configuration. It needs no restart.
+        daily_backups: u64 = 0, Number(0, 365);
     }
 }
 

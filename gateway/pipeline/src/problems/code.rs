@@ -62,6 +62,8 @@ codes! {
     UnsentRemoved = "unsent_removed", Serious;
     /// The next start could not open the secrets.
     SecretsUnreadable = "secrets_unreadable", Serious;
+    /// Today's backup was skipped, has failed, or is incomplete.
+    BackupFailed = "backup_failed", Warning;
     /// This machine does not have an address on which the gateway should listen.
     AddressMissing = "address_missing", Serious;
     /// The clock differs from that of a server.

@@ -38,6 +38,7 @@ pub(super) fn answer(
     let rights = relay.rights.snapshot();
     let about = nip11::About {
         config: &relay.config,
+        name: &(relay.name)(),
         limits: &relay.limits,
         access: rights.access(),
         rules: &relay.moderation.rules(),

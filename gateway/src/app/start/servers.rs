@@ -10,11 +10,11 @@ use nostr_gateway_files::Files;
 use super::Startup;
 use crate::{
     admin::Admin,
-    app::GatewayCore,
+    app::{GatewayCore, Reload},
     commands::Gateway,
     gossip::Gossip,
     owners::OwnerService,
-    page::{Page, RateHistory, Sessions},
+    page::{ClientCount, Page, RateHistory, Sessions},
     pipeline::{SiteRequests, VisitHandler},
     problems::Problems,
     protocol::limits::Limits,
@@ -31,6 +31,7 @@ pub(super) struct RelayServices {
     pub site_requests: SiteRequests,
     pub files: Arc<Files>,
     pub problems: Arc<Problems>,
+    pub reload: Arc<Reload>,
 }
 
 impl Startup<'_> {
@@ -38,12 +39,13 @@ impl Startup<'_> {
         &self,
         gateway: Arc<Gateway>,
         sessions: Arc<Sessions>,
+        reload: Arc<Reload>,
     ) -> Box<dyn Homepage> {
-        let Self { config, metrics, background, .. } = self;
+        let Self { metrics, background, .. } = self;
         let rates = RateHistory::new(metrics.clone(), gateway.refusals.clone());
         background.spawn("rates", rates.clone().run(background.token().clone()));
-        let pictures = config.relay.page_pictures;
-        Box::new(Page { gateway, sessions, rates, pictures })
+        let clients = ClientCount::new(metrics.clone());
+        Box::new(Page { gateway, sessions, rates, reload, clients })
     }
 
     /// Serves the control socket, and the admin listener if its port is bound.
@@ -92,7 +94,7 @@ impl Startup<'_> {
     }
 
     pub(super) fn relay(&self, gossip: &Arc<Gossip>, services: RelayServices) -> Relay {
-        let RelayServices { owners, subscriptions, page, site_requests, files, problems } =
+        let RelayServices { owners, subscriptions, page, site_requests, files, problems, reload } =
             services;
         let config = self.config;
         let GatewayCore { store, moderation, ingest, joined, private, .. } = self.local.clone();
@@ -123,6 +125,7 @@ impl Startup<'_> {
             tls_warning: Default::default(),
             old_http_warning: Default::default(),
             config: config.relay.clone(),
+            name: Box::new(move || reload.in_effect().relay.name.clone()),
             limits: Limits::from(&config.limits),
             ingest,
             reader: store,

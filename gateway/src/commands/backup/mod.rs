@@ -1,10 +1,11 @@
 //! Commands that write a backup and restore one, also while the gateway runs.
 
+mod daily;
 mod files;
 mod portable;
 mod restore;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use schemars::JsonSchema;
@@ -22,6 +23,7 @@ use crate::{
     store::backup::{self, BackupError, CONFIGURATION},
     tasks,
 };
+pub use daily::{DailyBackups, daily_files};
 use files::KEY;
 pub use files::PLUGINS;
 pub use restore::Restore;
@@ -30,6 +32,21 @@ pub const ALL: &[Entry] = &[
     entry::<Backup>("`file`: absolute path [`with_key`: true]"),
     entry::<Restore>("`file`: absolute path [`force`: true] [`new_identity`: true]"),
 ];
+
+/// The folder for the backups whose place the user does not choose: daily ones, and those of the page.
+pub fn folder(data_dir: &Path) -> std::io::Result<PathBuf> {
+    std::path::absolute(data_dir.join("backups"))
+}
+
+/// # Errors
+/// When it cannot be created.
+pub async fn create_folder(data_dir: &Path) -> Result<PathBuf, CommandError> {
+    let failed =
+        |error| CommandError::failed(format!("cannot create the folder for backups: {error}"));
+    let folder = folder(data_dir).map_err(failed)?;
+    tokio::fs::create_dir_all(&folder).await.map_err(failed)?;
+    Ok(folder)
+}
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Copied {

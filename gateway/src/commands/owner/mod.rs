@@ -39,6 +39,7 @@ pub const ALL: &[Entry] = &[
     entry::<InboxOn>("`key` [`address`]"),
     entry::<bring::OwnerBring>("`key`, `relays` [`topic`]"),
     entry::<sharing::Where>("`id`"),
+    entry::<sharing::OwnerSend>("`id`, `relays`: some of `can_send_to` in the reply of `where`"),
     entry::<lists::Lists>("[`owner`]"),
     entry::<lists::RestoreList>("`name`, `exact`: true or false [`owner`, `version`]"),
 ];

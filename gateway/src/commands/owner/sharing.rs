@@ -1,7 +1,10 @@
-//! Commands that show where events went.
+//! Commands that show where events went, and that send one on.
+
+use std::collections::BTreeSet;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::inbox_state;
 use crate::{
@@ -9,6 +12,7 @@ use crate::{
         Audited, Command, CommandError, Context,
         events::event_id,
         format::{escaped, joined, plain},
+        preview::relay_name,
     },
     gossip::MailReach,
     owners::{DeliveryStatus, EventLocation, SharingStatus, WaitingEvents},
@@ -116,6 +120,38 @@ fn delivery(DeliveryStatus { by, to, state, detail, .. }: &DeliveryStatus) -> St
     };
     let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
     format!("{place} {to}: {state}{detail}")
+}
+
+/// Sends an owner's event to relays. It names them, so that none gets it that the user was not shown.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OwnerSend {
+    id: String,
+    relays: BTreeSet<String>,
+}
+
+impl Command for OwnerSend {
+    const NAME: &str = "owner send";
+    type Reply = EventLocation;
+
+    fn new_relays(&self) -> Vec<String> {
+        self.relays.iter().cloned().collect()
+    }
+
+    async fn run(&self, gateway: &Context) -> Result<EventLocation, CommandError> {
+        let (owners, id) = (&gateway.running()?.owners, event_id(&self.id)?);
+        owners.send(id, &self.relays).await?;
+        Ok(owners.locate(id, false).await?)
+    }
+
+    fn audit(&self, reply: Option<&EventLocation>) -> Audited {
+        let relays = Vec::from_iter(self.relays.iter().flat_map(|url| relay_name(url)));
+        Some(("owner_send", json!({ "id": reply.map(|reply| reply.id), "relays": relays })))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        Some(Role::Operator)
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 pub mod choices;
 pub mod forms;
 mod log;
+pub mod removal;
 pub mod secrets;
 pub mod settings;
 mod text;
@@ -44,6 +45,7 @@ pub const ALL: &[Entry] = &[
     entry::<forms::PluginConfigure>("`id` [`set`: values by key, `unset`: keys]"),
     entry::<forms::PluginShipped>(""),
     entry::<forms::PluginInstall>("`id` of a shipped plugin [`optional_grants`, `shadow`: true]"),
+    entry::<removal::PluginRemove>("`id` of a shipped plugin"),
     entry::<choices::PluginSet>("`id`, `set`: values by key"),
     entry::<choices::ChangeVersion<true>>("`id`"),
     entry::<choices::ChangeVersion<false>>("`id`"),

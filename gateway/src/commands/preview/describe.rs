@@ -83,7 +83,7 @@ pub(super) fn source(private: &PrivateTopics, topics: &[TopicName]) -> String {
 }
 
 /// The relay without its path and query, which may have a token.
-pub(super) fn relay_name(text: &str) -> Result<String, CommandError> {
+pub fn relay_name(text: &str) -> Result<String, CommandError> {
     let url = input::relay_url(text).map_err(CommandError::invalid)?;
     Ok(url::Url::parse(&url).map_err(CommandError::invalid)?.origin().ascii_serialization())
 }

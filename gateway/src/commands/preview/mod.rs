@@ -1,7 +1,7 @@
 //! Says beforehand what a command would destroy or publish. The command line and the page show the same lines.
 //!
 //! Such a command implements [`Irreversible`], and is listed in [`PreviewRequest::parse`]. Commands that only the
-//! command line has, like `config set`, build their [`Preview`] there.
+//! command line has, like `plugin apply`, build their [`Preview`] there.
 
 mod count;
 mod describe;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use count::{Counter, EventCount};
-pub use describe::{destination, selection};
+pub use describe::{destination, relay_name, selection};
 
 use super::{
     Audited, Command, CommandError, Context, Entry, entry,
@@ -27,9 +27,11 @@ use super::{
     format::escaped,
     hiding::Unhide,
     owner::{InboxOff, OwnerRemove, bring::OwnerBring},
+    plugin::removal::PluginRemove,
     problem::{ProblemDismiss, ProblemRetry},
     review::ReviewDecide,
     rules::{Allow, Ban},
+    setting::ConfigSet,
     sync::RelaySync,
     timeline::TimelineOn,
     topic::{
@@ -161,6 +163,7 @@ impl PreviewRequest {
         one_of!(UpstreamAdd, UpstreamEdit, UpstreamRemove, UpstreamResume, UpstreamRelease);
         one_of!(TopicLeave, TopicInvite, TopicAllow, TopicMailbox);
         one_of!(TopicConfirm, TopicRemove, TopicRotate, TimelineOn);
+        one_of!(ConfigSet, PluginRemove);
         Err(CommandError::invalid(format!("the command {name:?} has no preview")))
     }
 }

@@ -117,6 +117,7 @@ impl Irreversible for UpstreamAdd {
 
 impl Irreversible for UpstreamEdit {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        self.check_actor(counter)?;
         let old = counter.configured_stream(&self.name)?;
         let new = self.applied_to(&old)?;
         if new == old {

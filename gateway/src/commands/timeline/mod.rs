@@ -12,13 +12,16 @@ use serde_json::{Value, json};
 pub use status::{State, TimelineStatus};
 
 use super::{
-    Audited, Command, CommandError, Context, Entry, arguments, config_file, entry, format::joined,
-    key_or_peer::check_not_secret, owner::KEY_HELP, proxy::ANY_RELAY,
+    Audited, Command, CommandError, Context, Entry, arguments, config_file, entry,
+    format::joined,
+    key_or_peer::check_not_secret,
+    owner::KEY_HELP,
+    proxy::ANY_RELAY,
+    topic::{leave_default_topics, public_defaults},
 };
 use crate::{
-    config::{Config, ConfigFile, Loaded, Sources},
+    config::{Config, ConfigFile, Sources},
     page::Role,
-    pipeline::config::TopicsConfig,
     pipeline::rights::{OPENED_FOR_OWNER, Right, RightsChange},
     protocol::{PublicKey, TopicName, input},
     upstream::{UpstreamConfig, follow::INDEX_RELAYS},
@@ -226,37 +229,6 @@ fn add_stream(
     ]);
     file.add_stream(&name, &settings)?;
     Ok(name)
-}
-
-fn public_defaults(topics: &TopicsConfig) -> Vec<TopicName> {
-    topics.default.iter().filter(|topic| topics.join.contains(topic)).cloned().collect()
-}
-
-/// Removes the public default topics and the built-in topics from `topics.join` and `topics.default`, except topics
-/// that a stream uses. Returns the removed topics.
-fn leave_default_topics(file: &mut ConfigFile) -> Result<Vec<TopicName>, CommandError> {
-    let Loaded { config, provenance, .. } = file.load()?;
-    for key in ["topics.join", "topics.default"] {
-        let set_by = provenance.of(key);
-        if set_by.overrides_file() {
-            let why = format!(
-                "nothing was changed, because {key} is set by {set_by}, which overrides the file"
-            );
-            return Err(CommandError::invalid(why));
-        }
-    }
-    let public = public_defaults(&config.topics);
-    let built_in = TopicsConfig::default().join;
-    let is_left = |topic: &TopicName| {
-        (public.contains(topic) || built_in.contains(topic))
-            && config.upstream.iter().all(|stream| !stream.topics.contains(topic))
-    };
-    let (left, kept): (Vec<_>, Vec<_>) = config.topics.join.iter().cloned().partition(is_left);
-    let default =
-        Vec::from_iter(config.topics.default.iter().filter(|topic| !left.contains(topic)));
-    file.set("topics.default", &json!(default).to_string())?;
-    file.set("topics.join", &json!(kept).to_string())?;
-    Ok(left)
 }
 
 impl Command for TimelineOn {

@@ -1,6 +1,7 @@
 //! Commands that join, leave and show topics.
 
 mod agreement;
+mod defaults;
 mod differences;
 mod files;
 mod join;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub use agreement::Comparisons;
+pub use defaults::{TopicLeaveDefaults, leave_default_topics, public_defaults};
 pub use join::{TopicCreate, TopicJoin, check_new_name};
 pub use mailbox::{TopicMailbox, uncollected_mail};
 pub use member_list::Members;
@@ -66,6 +68,7 @@ pub const ALL: &[Entry] = &[
     ),
     entry::<TopicModerators>("`name` [`add`, `remove`: lists of keys]"),
     entry::<TopicLeave>("`name` [`forget_admin_key`: true]"),
+    entry::<TopicLeaveDefaults>(""),
     entry::<TopicInvite>(
         "`name` [`once`: true, `for`, `moderators`: list of keys, `no_moderators`: true]",
     ),

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use url::Url;
 
-use super::{earlier_streams::EarlierStreams, probe::RelayProbe};
+use super::{earlier_streams::EarlierStreams, page_rights::is_simple_text, probe::RelayProbe};
 use crate::{
     commands::{
         Audited, Command, CommandError, Context, arguments, config_file, events,
@@ -261,9 +261,10 @@ impl Command for UpstreamAdd {
         Some((Self::NAME, details))
     }
 
-    /// The page neither uses the gateway's key nor names other keys.
+    /// The page neither uses the gateway's key, nor leads it to relays that other people list.
     fn page_role(&self) -> Option<Role> {
-        (!self.auth && self.filter.is_none() && self.follow.is_empty()).then_some(Role::Operator)
+        let is_simple = is_simple_text(self.filter.as_deref());
+        (is_simple && !self.auth && self.follow.is_empty()).then_some(Role::Operator)
     }
 
     fn text(&self, reply: &StreamAdded) -> String {
@@ -381,14 +382,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_adds_no_stream_that_uses_or_names_keys() {
+    fn the_page_adds_no_stream_that_uses_a_key_or_has_other_conditions() {
         let role = |field: &str, value: serde_json::Value| {
             let add = UpstreamAdd::deserialize(json!({ "url": "wss://a", field: value }));
             add.ok().and_then(|add| add.page_role())
         };
         assert_eq!(role("kinds", json!([1])), Some(Role::Operator));
         assert_eq!(role("auth", json!(true)), None);
-        assert_eq!(role("filter", json!("{}")), None);
+        assert_eq!(role("filter", json!(r##"{"#t":["cats"]}"##)), Some(Role::Operator));
+        assert_eq!(role("filter", json!(r##"{"#p":[]}"##)), None);
         assert_eq!(role("follow", json!(["ab".repeat(32)])), None);
     }
 }

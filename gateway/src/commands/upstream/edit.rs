@@ -8,10 +8,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use url::Url;
 
-use super::add::{direction, stream_filter};
+use super::{
+    add::{direction, stream_filter},
+    page_rights::{is_for_page, is_simple_text},
+};
 use crate::{
+    audit::Actor,
     commands::{Audited, Command, CommandError, Context, Needs, arguments, config_file},
     config::{ConfigFile, Sources, stream_warning},
+    page::Role,
     pipeline::sending::SendStore,
     protocol::input,
     upstream::{
@@ -76,6 +81,16 @@ impl UpstreamEdit {
         Ok(new)
     }
 
+    /// Refuses the page a stream that only the command line may change.
+    pub fn check_actor(&self, gateway: &Context) -> Result<(), CommandError> {
+        if gateway.actor == Actor::Page && !is_for_page(&gateway.configured_stream(&self.name)?) {
+            return Err(CommandError::refused(
+                "the page cannot show all settings of this stream; use `nostr-gateway upstream edit`",
+            ));
+        }
+        Ok(())
+    }
+
     /// Changes the stream in a file that is not saved yet. Blocks.
     ///
     /// # Errors
@@ -124,6 +139,7 @@ impl Command for UpstreamEdit {
     }
 
     async fn run(&self, gateway: &Context) -> Result<StreamEdited, CommandError> {
+        self.check_actor(gateway)?;
         let command = self.clone();
         config_file::change(gateway, move |sources| command.edit(sources, true)).await
     }
@@ -137,6 +153,10 @@ impl Command for UpstreamEdit {
             Self::NAME,
             json!({ "name": self.name, "changed": changed, "relays": relays, "direction": self.direction }),
         ))
+    }
+
+    fn page_role(&self) -> Option<Role> {
+        is_simple_text(self.filter.as_deref()).then_some(Role::Operator)
     }
 
     fn text(&self, StreamEdited { name, file, changed, running, .. }: &StreamEdited) -> String {

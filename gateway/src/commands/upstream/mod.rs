@@ -4,6 +4,7 @@ mod add;
 mod earlier_streams;
 mod edit;
 mod follow;
+mod page_rights;
 mod probe;
 mod release;
 mod text;
@@ -15,6 +16,7 @@ use serde_json::json;
 
 pub use add::{UpstreamAdd, UpstreamRemove, UpstreamTry};
 pub use edit::{RecordChange, UpstreamEdit};
+pub use page_rights::is_for_page;
 pub use release::{KeptBackList, UpstreamRelease};
 pub(super) use text::{progress_text, table_of};
 

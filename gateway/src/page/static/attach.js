@@ -158,6 +158,6 @@ export function attachments(place, draft) {
 		}
 	}
 	render();
-	const control = place.isPrivate && [chooser, button("Attach a picture or file", () => chooser.click())];
+	const control = place.isPrivate && [chooser, button("Attach", () => chooser.click(), { about: "a picture or file" })];
 	return { element: h("div", { class: "attached" }, previews, progress, alert), control, add, send };
 }

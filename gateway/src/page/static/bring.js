@@ -5,7 +5,7 @@ import { plural, sum } from "./format.js";
 import { publicKey } from "./keys.js";
 import { person } from "./people.js";
 import { Relay, signer } from "./relay.js";
-import { button, dialog, form, keyField, messageOf, muted, notice, p, row, stack, toast } from "./widgets.js";
+import { button, dialog, form, keyField, messageOf, muted, notice, p, row, stack, tallForm, toast } from "./widgets.js";
 
 const MAX_RELAYS = 10;
 
@@ -34,22 +34,25 @@ export function offerToBring(key, refresh) {
 		placeholder: "wss://relay.example.org",
 	});
 	const outcome = h("div", { class: "stack", "aria-live": "polite" });
-	const bring = form([h("label", {}, "Relays that you use, one per line", relays)], "Bring them", async (values) => {
-		const urls = values.relays.split(/[\s,]+/).filter(Boolean);
-		fill(outcome, muted("Copying. Closing this stops it, and keeps what has arrived."));
-		const { done } = await ownerCommand("bring", { key, relays: urls }, closed.signal).finally(() => fill(outcome));
-		fill(
-			outcome,
-			[...new Set(done.results.map(({ url }) => url))].map((url) =>
-				outcomeAt(
-					url,
-					done.results.filter((result) => result.url === url),
+	const bring = tallForm(
+		[h("label", {}, "Relays that you use, one per line", relays)],
+		"Bring them",
+		async (values) => {
+			const urls = values.relays.split(/[\s,]+/).filter(Boolean);
+			fill(outcome, muted("Copying. Closing this stops it, and keeps what has arrived."));
+			const { done } = await ownerCommand("bring", { key, relays: urls }, closed.signal).finally(() => fill(outcome));
+			fill(
+				outcome,
+				[...new Set(done.results.map(({ url }) => url))].map((url) =>
+					outcomeAt(
+						url,
+						done.results.filter((result) => result.url === url),
+					),
 				),
-			),
-		);
-		await refresh();
-	});
-	bring.children[0].className = "stack";
+			);
+			await refresh();
+		},
+	);
 	const text = p(
 		"The gateway can copy them from your relays, with the notes that mention you. It then knows your name and the people you follow. The copies are not shared.",
 	);

@@ -1,17 +1,15 @@
 // Writes notes, chat messages and replies. The browser's extension signs them (NIP-07), and they go to one topic, or to "/".
 import { attachments } from "./attach.js";
-import { mentionedIn } from "./content.js";
-import { h } from "./dom.js";
+import { hashtagsIn, mentionedIn } from "./content.js";
+import { fill, h } from "./dom.js";
+import { hostOf } from "./format.js";
 import { isHex } from "./keys.js";
+import { CHAT, COMMENT, NOTE } from "./kinds.js";
 import { allowAuthentication, signer } from "./relay.js";
-import { load, save } from "./storage.js";
-import { bdi, choices, form, muted } from "./widgets.js";
+import { load, save, writtenHere } from "./storage.js";
+import { bdi, choices, form, link, muted, notice } from "./widgets.js";
 
 const MAX_NOTIFIED = 20;
-export const CHAT = 9;
-const [NOTE, PICTURE, COMMENT] = [1, 20, 1111];
-export const NOTE_KINDS = [NOTE, CHAT, PICTURE, COMMENT];
-export const REPOST_KINDS = [6, 16];
 
 /**
  * The notes that an event answers (NIP-10, NIP-22, NIP-C7).
@@ -43,6 +41,7 @@ export async function publish({ relay, isPrivate }, kind, tags, content) {
 	});
 	allowAuthentication();
 	save("author", event.pubkey);
+	writtenHere.add([event.id]);
 	for (const controls of document.querySelectorAll(`[data-author="${event.pubkey}"]`))
 		controls.dispatchEvent(new Event("signed"));
 	// Without this, the first attempt would be refused, and would be listed under Refused.
@@ -83,6 +82,29 @@ function tagsFor(content, parent) {
 	}
 	const { root } = threadOf(parent);
 	return [["e", root ?? parent.id, "", "root"], ...(root ? [["e", parent.id, "", "reply"]] : []), ...keys];
+}
+
+/** @type {(place: Place) => Child} Says who gets what is written here. */
+function audienceOf({ topic, isPrivate, overview }) {
+	if (isPrivate) return ["Private: for the members of ", bdi(topic), ", and their guests and readers."];
+
+	const { streams = [], default_topics: defaults = [], has_outbox: hasOutbox } = overview ?? {};
+	const topics = topic ? [topic] : defaults;
+	const relays = streams
+		.filter((stream) => stream.direction !== "down")
+		.filter((stream) => stream.topics.length === 0 || stream.topics.some((name) => topics.includes(name)))
+		.flatMap((stream) => stream.relays.map(hostOf));
+	const bridged = relays.length > 0 && ` A bridge sends what it selects to ${[...new Set(relays)].join(", ")}.`;
+	if (topic) return ["Public, in ", bdi(topic), ".", bridged];
+
+	const shared = topics.length > 0 && [" It goes to ", bdi(topics.join(", ")), ", or to the topics of its hashtags."];
+	return [
+		["Public.", shared, " "],
+		hasOutbox
+			? "The outbox sends it to your relays."
+			: ["Your relays do not get it: ", link("settings", "the outbox"), " is off."],
+		bridged,
+	];
 }
 
 /**
@@ -137,18 +159,24 @@ export function composer(place, posted, parent) {
 			return { kind: [NOTE, CHAT].includes(parent.kind) ? parent.kind : COMMENT, group: groupTags(place, parent) };
 		return place.room && mode.value === "chat" ? { kind: CHAT, group: [["h", place.room]] } : { kind: NOTE, group: [] };
 	}
-	const audience = !place.topic
-		? "Public. It goes to any default topics, and by the outbox, if on, to relays."
-		: place.isPrivate
-			? ["Private: for the members of ", bdi(place.topic), ", and their guests and readers."]
-			: ["Public, in ", bdi(place.topic), "."];
-	const hint = muted(
-		audience,
-		noteWarning,
-		!window.nostr && " To sign it, you need a browser extension (NIP-07), such as nos2x or Alby.",
+	const hint = muted();
+	const missingSigner = notice(
+		"warn",
+		"To write here, you need a browser extension that signs, such as nos2x or Alby.",
 	);
+	let shownAudience = "";
+
+	/** Settings change, and an extension can appear after the page has loaded. */
+	function update() {
+		missingSigner.hidden = !!window.nostr;
+		const audience = h("span", {}, audienceOf(place));
+		if (audience.textContent !== shownAudience) fill(hint, audience, noteWarning);
+		shownAudience = audience.textContent ?? "";
+	}
+	update();
+
 	const element = form(
-		[text, files.element, hint, files.control, place.room && !parent && mode],
+		[missingSigner, text, files.element, hint, files.control, place.room && !parent && mode],
 		parent ? "Send reply" : "Post",
 		async ({ content }) => {
 			const { kind, group } = destination();
@@ -157,7 +185,7 @@ export function composer(place, posted, parent) {
 				return publish(
 					place,
 					kind,
-					[...group, ...tagsFor(content, parent), ...tags],
+					[...group, ...tagsFor(content, parent), ...hashtagsIn(content).map((tag) => ["t", tag]), ...tags],
 					[content, ...urls].join("\n").trim(),
 				);
 			});
@@ -180,5 +208,6 @@ export function composer(place, posted, parent) {
 	element.ondragover = (event) => (event.dataTransfer?.types.includes("Files") ? event.preventDefault() : undefined);
 	text.onkeydown = ({ key, ctrlKey, metaKey }) =>
 		key === "Enter" && (ctrlKey || metaKey) ? element.requestSubmit() : undefined;
-	return { element, follow };
+	text.onfocus = update;
+	return { element, follow, update };
 }

@@ -3,14 +3,18 @@ import { h } from "./dom.js";
 import { fileView, filesOf, hashIn, mediaOf } from "./files.js";
 import { cut, short } from "./format.js";
 import { bech32, decode, isHex } from "./keys.js";
-import { mention, pictureUrl } from "./people.js";
-import { bdi, button } from "./widgets.js";
+import { internetUrl, mayTurnPicturesOn, mention, pictureUrl } from "./people.js";
+import { askForPictures } from "./setting.js";
+import { bdi, button, p } from "./widgets.js";
 
 const PREVIEW_CHARS = 600;
 const PREVIEW_LINES = 10;
 const MAX_CHARS = 20_000;
 const MAX_REFERENCES = 50;
 const MAX_PICTURES = 4;
+const MAX_HASHTAGS = 20;
+/** Not within a word, a path or an entity like &#39;. It can have hyphens, as the names of topics do. */
+const HASHTAG = /(?<![\p{L}\p{N}\p{M}_&#/])#([\p{L}\p{N}\p{M}_]+(?:-[\p{L}\p{N}\p{M}_]+)*)/gu;
 /** Links are ASCII only, so that they read as where they lead. */
 const REFERENCE =
 	/https?:\/\/[\w.~:/?#@!$&'()*+,;=%-]*[\w/=#-]|(?:nostr:|\b)(?:npub|nprofile|note|nevent)1[a-z\d]{58,}/gi;
@@ -25,6 +29,12 @@ export const mentionedIn = (text) =>
 		const decoded = decode(reference.text);
 		return decoded?.isKey ? [decoded.hex] : [];
 	});
+
+/** @type {(text: string) => string[]} In lower case (NIP-24). The fragment of a link is none, and neither is #1. */
+export function hashtagsIn(text) {
+	const found = [...text.replace(/\w+:\/\/\S+/g, " ").matchAll(HASHTAG)].map(([, tag]) => tag.toLowerCase());
+	return [...new Set(found)].filter((tag) => /\p{L}/u.test(tag)).slice(0, MAX_HASHTAGS);
+}
 
 /** @type {(event: NostrEvent) => string[]} The ids of the notes that an event quotes (NIP-18, NIP-27). */
 export function quotedIn({ tags, content }) {
@@ -79,6 +89,20 @@ export const excerpt = (text) =>
 		).parts,
 	);
 
+/** @type {(text: string) => Child} The pictures that a public note links, or a button that turns pictures on. */
+function publicPictures(text) {
+	const links = referencesIn(text).map((reference) => reference.text);
+	const pictures = links.filter((link) => /\.(avif|gif|jpe?g|png|webp)(\?|$)/i.test(link) && internetUrl(link));
+	if (pictures.length > 0 && mayTurnPicturesOn()) return p(button("Show pictures", askForPictures, { style: "link" }));
+
+	/** @param {Event} event */
+	const onerror = ({ target }) => /** @type {Element} */ (target).remove();
+	return pictures
+		.flatMap((link) => pictureUrl(link) ?? [])
+		.slice(0, MAX_PICTURES)
+		.map((src) => h("img", { class: "picture", alt: "Picture in the note", loading: "lazy", src, onerror }));
+}
+
 /** @type {(content: string, openNote?: OpenNote, tags?: string[][], isPrivate?: boolean) => HTMLElement} */
 export function noteText(content, openNote, tags = [], isPrivate = false) {
 	// A picture post (NIP-68) has its links only in tags.
@@ -111,10 +135,6 @@ export function noteText(content, openNote, tags = [], isPrivate = false) {
 			},
 			{ style: "link" },
 		);
-	const pictures = referencesIn(text).map(
-		(reference) =>
-			!isPrivate && /\.(avif|gif|jpe?g|png|webp)(\?|$)/i.test(reference.text) && pictureUrl(reference.text),
-	);
 	const shown =
 		files.length > 0 &&
 		h(
@@ -122,23 +142,5 @@ export function noteText(content, openNote, tags = [], isPrivate = false) {
 			{ class: "files" },
 			files.map((file) => fileView(file, file.url?.startsWith("https:") && referenceTo(file.url))),
 		);
-	return h(
-		"div",
-		{ class: "text" },
-		paragraph,
-		more,
-		shown,
-		pictures
-			.filter(Boolean)
-			.slice(0, MAX_PICTURES)
-			.map((src) =>
-				h("img", {
-					class: "picture",
-					alt: "Picture in the note",
-					loading: "lazy",
-					src,
-					onerror: ({ target }) => /** @type {Element} */ (target).remove(),
-				}),
-			),
-	);
+	return h("div", { class: "text" }, paragraph, more, shown, !isPrivate && publicPictures(text));
 }

@@ -1,17 +1,21 @@
 // The notes of a topic or the timeline with their replies and reactions, its threads, and the form for a new note.
 import { ownerCommand } from "./api.js";
-import { CHAT, NOTE_KINDS, REPOST_KINDS, composer, groupTags, publish, threadOf } from "./compose.js";
+import { composer, groupTags, publish, threadOf } from "./compose.js";
 import { quotedIn } from "./content.js";
 import { fill, h, replaceIfChanged } from "./dom.js";
 import { embeddedNotes } from "./embedded.js";
 import { MAX_EVENTS_EACH, eventsOf } from "./events.js";
+import { fateOf } from "./fate.js";
 import { feed } from "./feed.js";
-import { cut, plural } from "./format.js";
+import { plural } from "./format.js";
 import { isHex } from "./keys.js";
+import { CHAT, COMMENT, NOTE_KINDS, REPOST_KINDS } from "./kinds.js";
 import { askToModerate } from "./moderate.js";
-import { noteItem } from "./notes.js";
+import { labelOf, noteItem } from "./notes.js";
 import { ownControls } from "./own.js";
+import { closeOnBack } from "./place.js";
 import { markRead } from "./unread.js";
+import { takeWelcome } from "./welcome.js";
 import { badge, button, dialog, muted, notice, row, stack, toast, topicLink } from "./widgets.js";
 
 const MAX_THREAD_NOTES = 300;
@@ -120,7 +124,11 @@ async function openThread(place, id, isReplying) {
 	/** @param {NostrEvent} event */
 	function replyTo(event) {
 		reply?.remove();
-		reply = composer(place, () => reply?.remove(), event).element;
+		const posted = (/** @type {NostrEvent} */ answer) => {
+			reply?.remove();
+			place.replied(answer);
+		};
+		reply = composer(place, posted, event).element;
 		elements.get(event.id)?.append(reply);
 		reply.querySelector("textarea")?.focus();
 	}
@@ -148,7 +156,7 @@ async function openThread(place, id, isReplying) {
 						below: actions(
 							place,
 							event,
-							button("Reply", () => replyTo(event), { about: cut(event.content, 30), style: "quiet" }),
+							button("Reply", () => replyTo(event), { about: labelOf(event), style: "quiet" }),
 						),
 						openNote: (quoted) => openThread(place, quoted),
 						isPrivate: place.topic ? place.isPrivate : undefined,
@@ -167,7 +175,7 @@ async function openThread(place, id, isReplying) {
 
 	const replies = [
 		{ kinds: NOTE_KINDS, "#e": [root, id] },
-		{ kinds: [1111], "#E": [root] },
+		{ kinds: [COMMENT], "#E": [root] },
 		{ kinds: [CHAT], "#q": [root, id] },
 	];
 	const filters = () => [{ ids: [root, id] }, ...replies.map((filter) => ({ ...filter, limit: MAX_THREAD_NOTES }))];
@@ -176,6 +184,7 @@ async function openThread(place, id, isReplying) {
 	function open() {
 		const element = dialog(place.isPrivate ? "Private thread" : "Thread", [remark, list]);
 		element.classList.add("thread");
+		closeOnBack();
 		element.addEventListener("close", () => closed.abort());
 		elements.get(id)?.scrollIntoView({ block: "nearest" });
 		if (isReplying) replyTo(chosen);
@@ -212,16 +221,18 @@ function actions(place, event, ...controls) {
 		);
 		picker.classList.add("emojis");
 	};
-	controls.push(
-		button("React", react, { about: cut(event.content, 30), style: "quiet" }),
+	const about = labelOf(event);
+	const answers = NOTE_KINDS.includes(event.kind) && [controls, button("React", react, { about, style: "quiet" })];
+	const all = () => [
+		answers,
 		place.countReactions?.(event.id, h("span", { class: "muted" })),
-		place.isOperator &&
-			button("Moderate", () => askToModerate(place, event), { about: cut(event.content, 30), style: "quiet last" }),
+		place.isOperator && button("Moderate", () => askToModerate(place, event), { about, style: "quiet last" }),
 		ownControls(place, event),
-	);
+	];
+
 	// The style sheet hides the note while this is empty.
-	if (place.topic) fill(element, controls);
-	else restriction(event.id).then((label) => fill(element, label || controls));
+	if (place.topic) fill(element, all());
+	else restriction(event.id).then((label) => fill(element, label ? [label, ownControls(place, event, false)] : all()));
 	return element;
 }
 
@@ -247,10 +258,25 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 				() => [],
 			)
 		: undefined;
-	const { filters, isMuted } = timeline ?? {};
+	const isMuted = timeline?.isMuted;
 	const room = overview.rooms?.find(({ topic }) => topic === name)?.id;
 	/** @type {Conversation} */
-	const place = { relay, events, topic: name, room, isPrivate, isOperator, owners, countReactions, isMuted };
+	const place = {
+		relay,
+		events,
+		overview,
+		topic: name,
+		room,
+		isPrivate,
+		isOperator,
+		owners,
+		countReactions,
+		isMuted,
+		replied: ({ id }) => timeline?.showsReplies !== false && notes.reveal(id),
+		deleted: ({ id }) =>
+			fill(receipt, notice("", "Deleted here. The deletion: ", isOperator ? fateOf(id) : "published")),
+	};
+	const receipt = h("div", { class: "stack receipt", role: "status" });
 
 	/** @type {(note: NostrEvent) => Promise<string | undefined>} */
 	async function standIn(note) {
@@ -263,18 +289,22 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 	function repostItem(event) {
 		const id = event.tags.find(([tag, value]) => tag === "e" && isHex(value))?.[1];
 		const below = id ? embedded.whole(id, "Reposted") : muted("Reposted a note that is not here");
-		return noteItem(event, { below, hasText: false });
+		return noteItem(event, {
+			below: [below, h("div", { class: "controls" }, ownControls(place, event, false))],
+			hasText: false,
+			hasAuthorLink: !name,
+		});
 	}
 
 	/** @type {DrawEvent} */
 	function item(event) {
 		if (REPOST_KINDS.includes(event.kind)) return repostItem(event);
-		const { parent } = threadOf(event);
+		const { parent } = NOTE_KINDS.includes(event.kind) ? threadOf(event) : {};
 		const thread = button("Thread", () => openThread(place, event.id), { style: "quiet" });
 		thread.hidden = !parent;
 		(event.kind === CHAT ? countChatReplies : countReplies)(event.id, thread);
 		const reply = button("Reply", () => openThread(place, event.id, true), {
-			about: cut(event.content, 30),
+			about: labelOf(event),
 			style: "quiet",
 		});
 		const quoted = timeline ? quotedIn(event).filter((id) => id !== parent) : [];
@@ -284,21 +314,22 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 				isOutside && muted("Written outside this room. Its author's client may show only your replies."),
 				parent && embedded.answered(parent),
 			],
-			below: [
-				quoted.slice(0, MAX_QUOTES).map((id) => embedded.whole(id, "Quotes")),
-				actions(place, event, reply, thread),
-			],
+			attached: () => quoted.slice(0, MAX_QUOTES).map((id) => embedded.whole(id, "Quotes")),
+			below: actions(place, event, reply, thread),
+			hasAuthorLink: !name,
 			openNote: (id) => openThread(place, id),
 			isPrivate: name ? isPrivate : undefined,
 		});
 	}
 	const draft = composer(place, posted);
+	const welcome = takeWelcome();
 	const notes = feed(events, signal, {
-		filters,
+		...timeline,
 		item,
-		isMuted,
 		hasSearch: true,
+		isChat: isPrivate,
 		showsNewest(shown) {
+			welcome?.show(shown.length > 0);
 			if (name) markRead(name, shown);
 			draft.follow(shown[0]);
 		},
@@ -329,10 +360,18 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 		notes.showNewest();
 		offerProfile(pubkey).catch(() => {});
 	}
-	function read() {
-		// What they embed may be muted now.
-		notes.forgetItems();
-		notes.read();
-	}
-	return { element: stack(draft.element, offer, notes.element), read };
+
+	// In a room, the form comes after all messages, so the keyboard gets a shortcut.
+	const toForm = button("Skip to the form", () => draft.element.querySelector("textarea")?.focus(), { style: "skip" });
+	const parts = isPrivate
+		? [toForm, notes.element, receipt, offer, draft.element, notes.searchBar]
+		: [draft.element, offer, receipt, notes.element];
+	return {
+		element: stack(welcome?.element, parts),
+		applyFilters: notes.applyFilters,
+		update(latest) {
+			place.overview = latest;
+			draft.update();
+		},
+	};
 }

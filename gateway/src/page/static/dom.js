@@ -37,16 +37,22 @@ export const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(
 const nameOf = (element) => element.getAttribute("aria-label") ?? element.textContent;
 
 /**
- * Replaces the children of an element. The keyboard focus moves to the new control with the same name.
+ * Replaces the children of an element. The keyboard focus moves to the new control with the same name, and what was
+ * unfolded stays so.
  * @param {HTMLElement} element
  * @param {Child[]} children
  */
 export function fill(element, ...children) {
 	const focused = document.activeElement;
 	const hadFocus = focused && focused !== element && element.contains(focused);
+	const unfolded = [...element.querySelectorAll("details[open] > summary")].map(nameOf);
 	element.replaceChildren(...nodes(children));
+
+	for (const summary of unfolded.length > 0 ? element.querySelectorAll("summary") : [])
+		if (unfolded.includes(nameOf(summary))) summary.parentElement?.toggleAttribute("open", true);
 	if (!hadFocus) return;
-	const controls = /** @type {HTMLElement[]} */ ([...element.querySelectorAll("a, button")]);
+
+	const controls = /** @type {HTMLElement[]} */ ([...element.querySelectorAll("a, button, summary")]);
 	const successor =
 		controls.find((control) => control === focused) ?? controls.find((control) => nameOf(control) === nameOf(focused));
 	if (!successor) element.tabIndex = -1;

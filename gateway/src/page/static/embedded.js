@@ -1,6 +1,7 @@
 // Shows the notes that others answer, quote or repost. They come from the store, because the copy in a repost can be forged.
-import { excerpt, noteText } from "./content.js";
+import { excerpt } from "./content.js";
 import { fill, h } from "./dom.js";
+import { bodyOf, openText } from "./notes.js";
 import { mention, person } from "./people.js";
 import { aside, button, muted, time } from "./widgets.js";
 
@@ -33,23 +34,24 @@ export function embeddedNotes(relay, standIn, openNote) {
 		/** @type {(id: string) => HTMLElement} One line. */
 		answered(id) {
 			const line = h("p", { class: "muted quote" }, "Reply to a note that is not here");
-			request(id, ({ pubkey, content }, name) =>
-				fill(line, "Reply to ", name ?? [mention(pubkey), content && ": ", excerpt(content)]),
-			);
+			request(id, (note, name) => {
+				const text = openText(note);
+				fill(line, "Reply to ", name ?? [mention(note.pubkey), text && ": ", excerpt(text)]);
+			});
 			return line;
 		},
 
 		/** @type {(id: string, verb: string) => HTMLElement} */
 		whole(id, verb) {
 			const block = h("blockquote", { class: "embedded" }, muted(`${verb} a note that is not here`));
-			request(id, ({ pubkey, created_at, tags, content }, name) =>
+			request(id, (note, name) =>
 				fill(
 					block,
 					name
 						? muted(`${verb} ${name}`)
 						: [
-								h("div", { class: "byline" }, person(pubkey), aside(time(created_at))),
-								noteText(content, openNote, tags),
+								h("div", { class: "byline" }, person(note.pubkey), aside(time(note.created_at))),
+								bodyOf(note, openNote),
 								button("Open", () => openNote(id), { about: "the embedded note", style: "link" }),
 							],
 				),

@@ -2,9 +2,9 @@
 //
 // Each topic has its own connection and its own events, and so has "/". Nothing passes between them, so a view
 // never shows or answers a note of another audience.
+import { DELETION } from "./kinds.js";
 import { Relay } from "./relay.js";
 
-const DELETION = 5;
 /** The values that `follow` keeps, and the events of each. */
 const MAX_FOLLOWED = 500;
 export const MAX_EVENTS_EACH = 100;
@@ -38,7 +38,7 @@ export function eventsOf(topic, signal, purpose = "views") {
 
 /** Reads all shown events again, because the user has hidden or removed some. */
 export function rereadEvents() {
-	for (const { events } of store.values()) events.reread({ evenIfPaused: true });
+	for (const { events } of store.values()) events.reread();
 }
 
 /**
@@ -101,8 +101,6 @@ export class Selection {
 
 /** A selection with a subscription of its own. */
 class Query extends Selection {
-	/** If true, it reads the stored events, but takes no new ones. */
-	isPaused = false;
 	stop = () => {};
 	#relay;
 	#options;
@@ -134,7 +132,6 @@ class Query extends Selection {
 				this.drop(stale);
 				stale.clear();
 				isLive = true;
-				if (this.isPaused) this.stop();
 				changed();
 			},
 			closed: refused,
@@ -146,7 +143,7 @@ class Query extends Selection {
 export class TopicEvents {
 	/** @type {HeldEvents} */
 	#held = new Map();
-	/** @type {Set<(evenIfPaused: boolean) => void>} */
+	/** @type {Set<() => void>} */
 	#readers = new Set();
 
 	/**
@@ -158,8 +155,8 @@ export class TopicEvents {
 		this.relay.subscribe({ kinds: [DELETION], limit: 0 }, { event: (request) => this.#applyDeletion(request) });
 	}
 
-	reread({ evenIfPaused = false } = {}) {
-		for (const read of this.#readers) read(evenIfPaused);
+	reread() {
+		for (const read of this.#readers) read();
 	}
 
 	/** @param {number} now */
@@ -193,8 +190,7 @@ export class TopicEvents {
 	 */
 	query(options, signal) {
 		const query = new Query(this.#held, this.relay, options);
-		/** @param {boolean} evenIfPaused */
-		const read = (evenIfPaused) => (evenIfPaused || !query.isPaused) && query.read();
+		const read = () => query.read();
 		this.#readers.add(read);
 		query.read();
 		onAbort(signal, () => {

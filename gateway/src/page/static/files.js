@@ -15,6 +15,9 @@ const PLAYABLE_TYPE = /^(audio|video)\/[\w-]+$/;
 /** Larger recordings are loaded with a click. */
 const MAX_PRELOADED_BYTES = 10_000_000;
 
+/** How near to the screen a file is loaded: on the page, and in the panel of a room. */
+const PRELOADING = { rootMargin: "800px", scrollMargin: "800px" };
+
 /** @type {Set<Promise<unknown>>} */
 const inFlight = new Set();
 const blobUrls = new FinalizationRegistry((/** @type {string} */ url) => URL.revokeObjectURL(url));
@@ -146,13 +149,10 @@ export function fileView({ hash, url = "", alt = "" }, link) {
 				),
 			);
 	}
-	new IntersectionObserver(
-		(entries, observer) => {
-			if (!entries.some((entry) => entry.isIntersecting)) return;
-			observer.disconnect();
-			show(RETRY_MS);
-		},
-		{ rootMargin: "800px" },
-	).observe(element);
+	new IntersectionObserver((entries, observer) => {
+		if (!entries.some((entry) => entry.isIntersecting)) return;
+		observer.disconnect();
+		show(RETRY_MS);
+	}, PRELOADING).observe(element);
 	return element;
 }

@@ -44,3 +44,6 @@ export const cut = (text, length) => (text.length > length ? `${text.slice(0, le
 
 /** @type {(id: string) => string} */
 export const short = (id) => `${id.slice(0, id.startsWith("n") ? 11 : 8)}…${id.slice(-4)}`;
+
+/** @type {(url: string) => string} */
+export const hostOf = (url) => url.replace(/^\w+:\/\/([^/?]*).*/, "$1");

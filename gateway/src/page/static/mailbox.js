@@ -17,7 +17,7 @@ const completeness = ({ complete_until, is_partial }) => [
 	complete_until ? ["complete up to ", time(complete_until)] : "not known to be complete yet",
 ];
 
-/** @type {(name: string, refresh: Refresh) => { element: HTMLElement, show: (status: Reply.MailboxStatus) => void }} */
+/** @type {(name: string, refresh: Refresh) => Region<Reply.MailboxStatus> & { offer: HTMLElement }} */
 export function mailboxCard(name, refresh) {
 	const run = (/** @type {object} */ fields) => command("topic_mailbox", { name, ...fields }).finally(refresh);
 
@@ -78,5 +78,22 @@ export function mailboxCard(name, refresh) {
 			),
 		];
 	});
-	return { element: card("Mailbox", view.element), show: view.show };
+
+	// It stands above the messages, where a new member sees it.
+	const offer = region(
+		(/** @type {boolean} */ isOffered) =>
+			isOffered &&
+			notice(
+				"",
+				"Other members have a mailbox. With one, you also get their notes when you are never online together. ",
+				button("Get a mailbox", () => choose([]), { style: "link" }),
+			),
+	);
+
+	/** @param {Reply.MailboxStatus} status */
+	function show(status) {
+		view.show(status);
+		offer.show(status.relays.length === 0 && status.members_with > 0);
+	}
+	return { element: card("Mailbox", view.element), offer: offer.element, show };
 }

@@ -1,40 +1,19 @@
 // Starts the page: signs in, opens the view that the address names, and keeps it up to date.
-import { activity } from "./activity.js";
 import { Unreachable, base, request, saveSessionKey, sessionKey } from "./api.js";
 import { byId, fill, h, region } from "./dom.js";
 import { applyWithdrawals } from "./events.js";
-import { moderation } from "./moderation.js";
-import { isSetUp, overviewView } from "./overview.js";
-import { owners } from "./owners.js";
 import { startPeople } from "./people.js";
-import { plugins } from "./plugins.js";
+import { deletePlaces } from "./place.js";
 import { healthOf, problemCard } from "./problems.js";
-import { refused } from "./refused.js";
+import { MENU, address, routeTo } from "./routes.js";
 import { siteRequest } from "./sites.js";
-import { start } from "./start.js";
 import { deleteSaved } from "./storage.js";
-import { timeline } from "./timeline.js";
-import { topic } from "./topic.js";
-import { topics } from "./topics.js";
 import { tabTitle } from "./unread.js";
-import { aside, bdi, button, link, messageOf, notice, signInNotice, withCode } from "./widgets.js";
+import { aside, bdi, button, link, menuLink, messageOf, notice, signInNotice, tabs, withCode } from "./widgets.js";
 
 const UPDATE_MS = 5000;
 const COSTLY_UPDATE_EVERY = 3;
 const TIMEOUT_MS = 10_000;
-
-/** @type {Route[]} */
-const VIEWS = [
-	{ path: "start", name: "Start", open: start },
-	{ path: "overview", name: "Overview", open: overviewView },
-	{ path: "timeline", name: "Timeline", open: timeline, needsSession: "read your timeline" },
-	{ path: "topics", name: "Topics", open: (context) => (context.argument ? topic : topics)(context) },
-	{ path: "activity", name: "Activity", open: activity },
-	{ path: "owners", name: "Owners", open: owners, needsSession: "see where your notes went, or restore a list" },
-	{ path: "refused", name: "Refused", open: refused, needsSession: "see what was refused" },
-	{ path: "moderation", name: "Moderation", open: moderation, needsSession: "see held events and bans" },
-	{ path: "plugins", name: "Plugins", open: plugins },
-];
 
 /** @type {Overview} */
 let overview = { role: "visitor", now: 0 };
@@ -43,6 +22,8 @@ let current;
 let about = { name: "nostr-gateway", description: "" };
 /** Why the last attempt to sign in failed, or that the session has ended. */
 let sessionProblem = "";
+/** The release that has served this page. */
+let version = "";
 let lastUpdate = 0;
 let timer = 0;
 
@@ -56,11 +37,7 @@ const requests = region(
 	(/** @type {ShownSites} */ { sites, role }) => sites.map((site) => siteRequest(site, role, () => update())),
 	byId("requests"),
 );
-const navigation = region(
-	(/** @type {MenuItem[]} */ all) =>
-		all.map(({ path, name, isCurrent }) => h("a", { href: `#/${path}`, "aria-current": isCurrent && "page" }, name)),
-	byId("nav"),
-);
+const navigation = region((/** @type {MenuItem[]} */ all) => all.map(menuLink), byId("nav"));
 const health = region((/** @type {string[]} */ [tone, text]) => {
 	byId("health").className = `badge ${tone}`;
 	return tone === "good" ? text : link("overview", text);
@@ -75,55 +52,90 @@ async function signOut() {
 	saveSessionKey("");
 	deleteSaved();
 	await update();
+	deletePlaces();
 }
 
-/** @returns {ViewAddress} */
-function route() {
-	const [, path = "", argument = ""] = /^#\/([^/]*)\/?(.*)/.exec(location.hash) ?? [];
-	try {
-		return { path, argument: decodeURIComponent(argument) };
-	} catch {
-		return { path, argument };
-	}
+/** @type {(route: Route, argument: string) => Promise<ViewFactory>} */
+async function loadView({ section, tab }, argument) {
+	const { load, needsSession } = tab ?? section;
+	if (needsSession && overview.role !== "operator") return () => ({ content: signInNotice(needsSession) });
+
+	// Browsers do not repeat an import that has failed, so only a reload helps.
+	const unloaded = () => ({
+		content: notice(
+			"warn",
+			"This view could not be loaded.",
+			" ",
+			button("Try again", () => location.reload()),
+		),
+	});
+	return (await load?.(argument).catch(() => {}))?.view ?? unloaded;
+}
+
+/** @type {(route: Route) => Child} */
+const tabsOf = ({ section, tab }) =>
+	section.tabs &&
+	tabs(
+		section.name,
+		section.tabs.map((other) => ({
+			target: other.path ? `${section.path}/${other.path}` : section.path,
+			name: other.name,
+			isCurrent: other === tab,
+		})),
+	);
+
+/** Says which view the address and the gateway's state ask for. Its key changes when it must be opened again. */
+function wantedView() {
+	// Without a path, the first run stays open while the user takes its steps.
+	const { path, argument } = address();
+	const named = path || (current?.role === overview.role ? current.path : "");
+	const route = routeTo({ path: named, argument }, overview);
+
+	const topic = route.section.path === "topics" ? argument : undefined;
+	const joined = overview.status?.topics.find(({ name }) => name === topic);
+	const room = overview.rooms?.find((other) => other.topic === topic);
+	const key = JSON.stringify([route.section.path, argument, overview.role, joined?.private, room?.id]);
+	return { route, argument, key };
 }
 
 /**
  * Opens a view, unless it is open already: forms keep what the user has typed.
- * @returns {View}
+ * @returns {Promise<OpenView>}
  */
-function openView() {
-	const { path, argument } = route();
-	const [first, second, ...others] = VIEWS;
-	const home = isSetUp(overview) ? second : first;
-	const offered = overview.role === "visitor" ? [first] : [home, ...others];
-	// The first steps stay open while the user takes them.
-	const named = path || (current?.role === overview.role ? current.path : "");
-	const chosen = (overview.role === "visitor" ? offered : VIEWS).find((view) => view.path === named) ?? home;
-	navigation.show(offered.map((other) => ({ path: other.path, name: other.name, isCurrent: other === chosen })));
-	const joined = overview.status?.topics.find(({ name }) => name === argument);
-	const room = overview.rooms?.find((other) => other.topic === argument);
-	const key = JSON.stringify([chosen.path, argument, overview.role, joined?.private, room?.id]);
-	if (current?.key === key) return current.view;
+async function openView() {
+	const { route, argument, key } = wantedView();
+	if (current?.key === key) return current;
+
+	const create = await loadView(route, argument);
+	if (current?.key === key || wantedView().key !== key) return openView();
+
 	current?.closed.abort();
 	const closed = new AbortController();
 	startPeople(overview, closed.signal);
-	const view =
-		chosen.needsSession && overview.role !== "operator"
-			? { title: chosen.name, content: signInNotice(chosen.needsSession) }
-			: chosen.open({
-					overview,
-					argument,
-					description: about.description,
-					problems: problems.element,
-					signal: closed.signal,
-					refresh: () => update(),
-				});
-	current = { key, path: chosen.path, role: overview.role, view, closed };
-	fill(byId("view"), h("h1", {}, bdi(view.title)), view.content);
-	return view;
+	const view = create({
+		overview,
+		argument,
+		description: about.description,
+		problems: problems.element,
+		signal: closed.signal,
+		refresh: () => update(),
+	});
+
+	const { section } = route;
+	const title = view.title ?? section.name;
+	current = { key, path: section.path, role: overview.role, title, view, closed };
+	const menu = overview.role === "visitor" ? [] : MENU;
+	navigation.show(menu.map(({ path, name }) => ({ target: path, name, isCurrent: path === section.path })));
+	fill(
+		byId("view"),
+		h("div", { class: "heading" }, h("h1", {}, bdi(title)), view.controls),
+		tabsOf(route),
+		view.content,
+	);
+	return current;
 }
 
-/** @type {(view: View) => void} */
+/** @type {(view: OpenView) => void} */
 const showTitle = ({ title }) => setTitle(`${title} · ${about.name}`, overview.status?.topics ?? []);
 
 /** @type {(failure: unknown) => string[][]} The tones and texts of what every view begins with. */
@@ -152,14 +164,20 @@ async function update(isPeriodic = false) {
 	let failure;
 	try {
 		const key = sessionKey();
-		const [latest] = await Promise.all([request("overview", {}, AbortSignal.timeout(TIMEOUT_MS)), described]);
+		const [latest] = await Promise.all([
+			request("overview", {}, AbortSignal.timeout(TIMEOUT_MS)),
+			isPeriodic || describe(),
+		]);
 		if (number === lastUpdate) overview = latest;
 		if (latest.role === "operator") sessionProblem = "";
 		else if (key && key === sessionKey()) {
 			saveSessionKey("");
-			sessionProblem ||=
-				"Your session has ended, perhaps because the gateway restarted. Run `nostr-gateway open` to sign in again.";
+			sessionProblem ||= "Your session has ended. Run `nostr-gateway open` to sign in again.";
 		}
+
+		// The views of a new release would not fit the modules that are loaded already.
+		version ||= latest.status?.version ?? "";
+		if (latest.status && latest.status.version !== version) location.reload();
 	} catch (error) {
 		failure = error;
 	}
@@ -172,8 +190,9 @@ async function update(isPeriodic = false) {
 	problems.show({ all: listed, role: overview.role });
 	applyWithdrawals(overview);
 	const before = current?.view;
-	const view = openView();
-	showTitle(view);
+	const opened = await openView();
+	const { view } = opened;
+	showTitle(opened);
 	const isDue = !isPeriodic || !view.isCostly || view !== before || number % COSTLY_UPDATE_EVERY === 0;
 	// A slow view must not keep the page from noticing that the gateway is gone.
 	const updated = Promise.resolve(failure || !isDue ? undefined : view.update?.(overview)).catch(
@@ -216,14 +235,13 @@ byId("skip").onclick = (event) => {
 	event.preventDefault();
 	byId("view").focus();
 };
-const described = describe();
 await signIn();
 document.addEventListener("visibilitychange", () => document.hidden || update());
 window.addEventListener("hashchange", async () => {
 	for (const open of document.querySelectorAll("dialog")) open.close();
 	await signIn();
-	if (current && !route().path) current.path = "";
-	showTitle(openView());
+	if (current && !address().path) current.path = "";
+	showTitle(await openView());
 	byId("view").focus({ preventScroll: true });
 	scrollTo(0, 0);
 	await update();

@@ -103,30 +103,27 @@ export function showMembers({ argument: name, refresh }, top, side) {
 			"Share them",
 			() => run("confirm", { share_answers: true }),
 		);
-	const pause = region(
-		(/** @type {Reply.Members} */ state) =>
-			state.paused || state.members.some((member) => member.disputed)
-				? [
-						// The rest is for the terminal.
-						notice(
-							"warn",
-							messageOf(state.paused?.split(";")[0] ?? "A member says that a removed one is listed again"),
-							".",
-						),
-						state.is_outdated
-							? muted("Sending goes on when a member that is up to date is online, or mails that list.")
-							: button("Go on with these members", () => goOn(state)),
-					]
-				: state.catching_up && [
-						notice("warn", "This topic is catching up. Answers to unknown notes wait."),
-						button("Stop waiting", share),
-					],
-		top,
+	const pause = region((/** @type {Reply.Members} */ state) =>
+		state.paused || state.members.some((member) => member.disputed)
+			? [
+					// The rest is for the terminal.
+					notice(
+						"warn",
+						messageOf(state.paused?.split(";")[0] ?? "A member says that a removed one is listed again"),
+						".",
+					),
+					state.is_outdated
+						? muted("Sending goes on when a member that is up to date is online, or mails that list.")
+						: button("Go on with these members", () => goOn(state)),
+				]
+			: state.catching_up && [
+					notice("warn", "This topic is catching up. Answers to unknown notes wait."),
+					button("Stop waiting", share),
+				],
 	);
 
 	const refusal = region(
 		(/** @type {string | null | undefined} */ why) => why && notice("warn", messageOf(why.split(";")[0]), "."),
-		top,
 	);
 
 	const list = region((/** @type {Reply.Members} */ { members, removals, is_admin, open_invites }) => [
@@ -191,6 +188,7 @@ export function showMembers({ argument: name, refresh }, top, side) {
 		}),
 	);
 	const mailbox = mailboxCard(name, refresh);
+	top.append(pause.element, refusal.element, mailbox.offer);
 	side.append(
 		card("Members", list.element),
 		mailbox.element,

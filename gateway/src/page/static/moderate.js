@@ -5,6 +5,7 @@ import { excerpt } from "./content.js";
 import { h } from "./dom.js";
 import { rereadEvents } from "./events.js";
 import { publicKey } from "./keys.js";
+import { openText } from "./notes.js";
 import { person, shortKey } from "./people.js";
 import { preview } from "./preview.js";
 import { signer } from "./relay.js";
@@ -35,7 +36,9 @@ export async function setMuted(key, isMuted) {
 	const { state } = await command("plugin_configure", { id: BLOCKLIST, set: { authors } });
 	const isRunning = state !== null && "ready" in state;
 	if (!isRunning && isMuted)
-		throw new Error("The author is on the list, but the plugin blocklist does not run. Turn it on under Plugins.");
+		throw new Error(
+			"The author is on the list, but the plugin blocklist does not run. Turn it on under Moderation → Plugins.",
+		);
 	if (isRunning)
 		await command("plugin_apply", { id: BLOCKLIST }).catch((error) => {
 			throw new Error(
@@ -157,7 +160,7 @@ export async function askToModerate(place, note) {
 	}
 	confirm(
 		"Moderate",
-		stack(p(person(note.pubkey)), muted(excerpt(note.content))),
+		stack(p(person(note.pubkey)), muted(excerpt(openText(note)))),
 		"Apply",
 		async (values) => {
 			if (values.action === "ban") return askToBan(note.pubkey);

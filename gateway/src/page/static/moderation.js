@@ -91,7 +91,7 @@ function hiddenCard({ overview, refresh }) {
 }
 
 /** @type {ViewFactory} */
-export function moderation(context) {
+export function view(context) {
 	const { refresh } = context;
 	/** @type {(held: Held, verb: string) => Child} */
 	function decide({ event }, verb) {
@@ -161,7 +161,6 @@ export function moderation(context) {
 		keys.length === 0 && muted("Nobody is muted."),
 	]);
 	return {
-		title: "Moderation",
 		content: [
 			card("Held for review", held.element),
 			hidden.element,

@@ -1,5 +1,5 @@
 // Applies the public entries of mute lists (NIP-51). The private ones are encrypted, and only a client can read them.
-import { REPOST_KINDS } from "./compose.js";
+import { REPOST_KINDS } from "./kinds.js";
 
 export const MUTE_LIST = 10000;
 

@@ -1,62 +1,87 @@
-// One note in a list, and the places that a note has reached.
-import { ownerCommand } from "./api.js";
+// One event in a list: a note, or a plain card for another kind.
 import { noteText } from "./content.js";
 import { h } from "./dom.js";
-import { cut, plural } from "./format.js";
-import { decode } from "./keys.js";
+import { cut } from "./format.js";
+import { bech32, decode } from "./keys.js";
+import { CHAT, DELETION, NOTE, kindName } from "./kinds.js";
 import { person } from "./people.js";
-import { aside, time, topicLink } from "./widgets.js";
+import { aside, bdi, disclosure, link, time } from "./widgets.js";
 
-/** @type {Record<number, string>} */
-const KIND_LABELS = { 1: "", 6: ", repost", 9: ", chat", 16: ", repost", 20: ", picture", 1111: ", comment" };
+const PROFILE = 0;
+const MAX_TITLE_CHARS = 200;
+const MAX_OPTIONS = 10;
 
-/** @type {(content: string, tags: string[][]) => string} A chat reply can begin with a link to its parent (NIP-C7). */
-function withoutParent(content, tags) {
-	const parent = tags.find(([name]) => name === "q")?.[1];
-	return content.replace(/^(nostr:\w+)\s+/, (all, link) => (parent && decode(link)?.hex === parent ? "" : all));
+/** @type {(tags: string[][], wanted: string) => string | undefined} */
+const tagValue = (tags, wanted) => tags.find(([name]) => name === wanted)?.[1];
+
+/** @type {(event: NostrEvent) => string} */
+function textOf({ kind, tags, content }) {
+	if (kind === DELETION) return content || "Asks to delete an earlier event.";
+
+	// A chat reply can begin with a link to its parent (NIP-C7).
+	if (kind === CHAT) {
+		const parent = tagValue(tags, "q");
+		return content.replace(/^(nostr:\w+)\s+/, (all, first) => (parent && decode(first)?.hex === parent ? "" : all));
+	}
+
+	if (kind === PROFILE) {
+		try {
+			return String(JSON.parse(content).about ?? "");
+		} catch {
+			return "";
+		}
+	}
+
+	// The answers of a poll (NIP-88).
+	const options = tags.filter(([name, , label]) => name === "option" && label).slice(0, MAX_OPTIONS);
+	return [content, ...options.map(([, , label]) => `○ ${label}`)].join("\n");
+}
+
+/** @type {(event: NostrEvent) => string | undefined} Its reason, which can be empty (NIP-36). */
+const warningOf = ({ tags }) =>
+	tags
+		.find(([name]) => name === "content-warning")
+		?.slice(1, 2)
+		.join("");
+
+/** @type {(event: NostrEvent) => string} Its text for places that cannot fold it. */
+export const openText = (event) => (warningOf(event) === undefined ? event.content : "(behind a content warning)");
+
+/** @type {(event: NostrEvent) => string} Tells the buttons of different notes apart. */
+export const labelOf = (event) => cut(openText(event), 30);
+
+/**
+ * An event's title and text. Behind a content warning they are created when it is unfolded, so no picture loads before.
+ * @type {(event: NostrEvent, openNote?: OpenNote, isPrivate?: boolean, attached?: () => Child) => Child}
+ */
+export function bodyOf(event, openNote, isPrivate, attached) {
+	const title = event.kind !== NOTE && tagValue(event.tags, "title");
+	const body = () => [
+		title && h("strong", { class: "content", dir: "auto" }, cut(title, MAX_TITLE_CHARS)),
+		noteText(textOf(event), openNote, event.tags, isPrivate),
+		attached?.(),
+	];
+
+	const warning = warningOf(event);
+	if (warning === undefined) return body();
+	const folded = disclosure(["Content warning", warning && [": ", bdi(cut(warning, MAX_TITLE_CHARS))]]);
+	folded.addEventListener("toggle", () => folded.append(h("div", { class: "stack" }, body())), { once: true });
+	return folded;
 }
 
 /** @type {(event: NostrEvent, parts?: NoteParts) => HTMLElement} */
-export function noteItem(
-	{ pubkey, created_at, kind, tags, content },
-	{ above, below, openNote, isPrivate, hasText = true } = {},
-) {
-	const title = kind === 20 && tags.find(([name]) => name === "title")?.[1];
-	const text = kind === 9 ? withoutParent(content, tags) : content;
+export function noteItem(event, { above, below, attached, openNote, isPrivate, hasAuthorLink, hasText = true } = {}) {
+	const { pubkey, created_at, kind, tags } = event;
+	const author = hasAuthorLink ? link(`timeline/${bech32("npub", pubkey)}`, person(pubkey)) : person(pubkey);
+
+	// Outside of its topic, a private note is recognized by being protected (NIP-70).
+	const hasPrivateFiles = isPrivate ?? tags.some(([name]) => name === "-");
 	return h(
 		"li",
 		{ class: "note" },
-		h("div", { class: "byline" }, person(pubkey), aside(time(created_at), KIND_LABELS[kind] ?? `, kind ${kind}`)),
+		h("div", { class: "byline" }, author, aside(time(created_at), kind !== NOTE && `, ${kindName(kind)}`)),
 		above,
-		title && h("strong", { class: "content", dir: "auto" }, cut(title, 200)),
-		// Outside of its topic, a private note is recognized by being protected (NIP-70).
-		hasText && noteText(text, openNote, tags, isPrivate ?? tags.some(([name]) => name === "-")),
+		hasText && bodyOf(event, openNote, hasPrivateFiles, attached),
 		below,
 	);
-}
-
-/**
- * Asks the gateway, which asks its neighbors.
- * @type {(id: string) => Promise<Whereabouts>}
- */
-export async function whereabouts(id) {
-	const { local, topics, deliveries } = await ownerCommand("where", { id });
-	/** @type {Strings} */
-	const places = { inbox: "Inbox of", outbox: "Relays of" };
-	const lines = [
-		...(local ? [`Only on this gateway: ${local.text}.`] : []),
-		...topics.map(({ name, neighbors, received, unknown, mail }) => [
-			"Topic ",
-			topicLink(name),
-			neighbors
-				? `: at ${received} of ${plural(neighbors, "neighbor")}${unknown ? `; ${unknown} did not answer` : ""}.`
-				: ": no neighbors now. They get it when they connect.",
-			mail?.map((reach) => ` Mail for ${reach.name}: ${reach.text}.`),
-		]),
-		...deliveries.map(
-			({ by, to, state, detail }) => `${places[by] ?? "Relay"} ${to}: ${state}${detail ? ` (${detail})` : ""}.`,
-		),
-	];
-	const isComplete = topics.every(({ neighbors, received }) => received === neighbors);
-	return { lines: lines.length ? lines : ["In no topic. Streams may send it, but no answer is recorded."], isComplete };
 }

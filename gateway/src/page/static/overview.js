@@ -1,127 +1,91 @@
-// The first view of a gateway that is set up: what needs attention, topics, people and budgets.
-import { budgetName, isRelevant } from "./activity.js";
-import { clientUrl, command, ownerCommand, request } from "./api.js";
+// The first view of a gateway that is set up: what is connected, what flows, and what needs attention.
+import { clientUrl, command, request } from "./api.js";
+import { drawing, textForm } from "./diagram.js";
 import { h, region } from "./dom.js";
-import { eventsOf } from "./events.js";
-import { number, plural, size, sum } from "./format.js";
-import { peerLabel, peerNames, person } from "./people.js";
+import { flowsOf } from "./flows.js";
+import { duration, number, plural, sum } from "./format.js";
+import { peerNames } from "./people.js";
 import { chart } from "./pictures.js";
-import { topicState } from "./topics.js";
+import { isSetUp } from "./routes.js";
+import { load, save } from "./storage.js";
 import {
-	aside,
-	badge,
+	button,
 	card,
+	choices,
 	columns,
 	copyable,
+	disclosure,
+	facts,
 	link,
 	muted,
+	notice,
 	p,
 	signInNotice,
 	spread,
-	stack,
-	topicLink,
 } from "./widgets.js";
 
-const SHOWN = 6;
-const RECENT_NOTES = 50;
+const DAY_S = 86_400;
+/** The places in the counts of a series. */
+const [FROM_CLIENTS, REFUSED] = [0, 3];
 
-/** @type {(overview: Overview) => boolean} Someone has chosen an owner, a topic or a stream. Neighbors come by themselves. */
-export const isSetUp = ({ status, has_owner }) =>
-	!!status &&
-	(!!has_owner ||
-		status.upstreams.length > 0 ||
-		status.topics.some((topic) => topic.private || topic.how !== "config"));
+/** Shows the drawing or its text form, as this browser last chose. */
+function diagramCard() {
+	/** @type {Flows | undefined} */
+	let latest;
+	const isText = () => load("overview") === "text";
+	const diagram = region((/** @type {[Flows, boolean]} */ [flows, asText]) => (asText ? textForm : drawing)(flows));
+
+	function show(flows = latest) {
+		latest = flows;
+		toggle.textContent = isText() ? "Show as drawing" : "Show as text";
+		if (flows) diagram.show([flows, isText()]);
+	}
+	const toggle = button("", () => {
+		save("overview", isText() ? "" : "text");
+		show();
+	});
+	show();
+
+	const heading = spread(h("h2", {}, "What is connected"), toggle);
+	return { element: h("section", { class: "card" }, heading, diagram.element), show };
+}
 
 /** @type {ViewFactory} */
-export function overviewView({ overview, problems, signal }) {
+export function view({ overview, problems, refresh }) {
 	const isOperator = overview.role === "operator";
+	const diagram = diagramCard();
 	const toReview = region(
 		(/** @type {number} */ count) =>
-			count > 0 && p(link("moderation", `${plural(count, "event waits", "events wait")} for your review`)),
+			count > 0 && notice("", link("moderation", `${plural(count, "event waits", "events wait")} for your review`)),
 	);
-	const totals = region(
-		(/** @type {[number, string, string][]} */ all) =>
-			all.map(([count, text, view]) => link(view, [h("strong", {}, number(count)), ` ${text}`])),
-		h("div", { class: "totals" }),
-	);
-	const topics = region((/** @type {Topic[]} */ all) => [
-		all
-			.slice(0, SHOWN)
-			.map((topic) =>
-				spread(
-					h("span", {}, topicLink(topic.name), topic.private && [" ", badge("private", "muted")]),
-					h("span", {}, topicState(topic)),
-				),
-			),
-		p(link("topics", all.length > SHOWN ? `All ${all.length} topics` : "Join or create a topic")),
-	]);
-	const people = region((/** @type {People} */ { hasOwner, owners, authors, peers }) => [
-		!hasOwner && muted(link("owners", "Add your key as an owner"), ", so that your notes are kept for good."),
-		owners.map(({ pubkey, unfetched_messages: count }) => [
-			spread(person(pubkey), badge("owner", "muted")),
-			count > 0 && muted(`No client has fetched ${plural(count, "direct message")} yet.`),
-		]),
-		h("h3", {}, "Wrote lately"),
-		authors.length ? authors.map((key) => p(person(key))) : muted("Nobody else yet."),
-		peers.length > 0 && [
-			h("h3", {}, "Neighbors"),
-			peers.slice(0, SHOWN).map((peer) => p(peerLabel(peer))),
-			peers.length > SHOWN && muted(`and ${peers.length - SHOWN} more`),
-		],
-	]);
-	const budgets = region((/** @type {Reply.BudgetReport["pools"]} */ pools) => [
-		pools
-			.filter(isRelevant)
-			.map((used) =>
-				h(
-					"div",
-					{},
-					spread(
-						h("span", {}, budgetName(used)),
-						aside(size(used.bytes), used.max_bytes !== null && ` of ${size(used.max_bytes)}`),
-					),
-					used.max_bytes !== null &&
-						h("progress", { value: used.bytes, max: used.max_bytes || 1, "aria-hidden": "true" }),
-				),
-			),
-		muted("A full budget removes some of its events. What owners write is always kept."),
-	]);
+
+	const periods = [
+		["day", "Last 24 hours"],
+		["recent", "Last 15 minutes"],
+	];
+	const period = h("select", { "aria-label": "Period", onchange: refresh }, choices(periods));
 	const rates = region(chart);
-	/** @type {Omit<People, "authors"> | undefined} */
-	let known;
+	const remarks = region((/** @type {[number, string]} */ [refused, start]) => [
+		start && muted(`New events are counted since the gateway's start, ${start}.`),
+		p(link("moderation/refused", `${number(refused)} refused in 24 hours`)),
+	]);
+	const details = region(facts);
 
-	function showPeople() {
-		const newest = notes.events().sort((a, b) => b.created_at - a.created_at);
-		notes.drop(newest.splice(RECENT_NOTES).map(({ id }) => id));
-		if (!known) return;
-		const owners = known.owners.map(({ pubkey }) => pubkey);
-		const authors = [...new Set(newest.map(({ pubkey }) => pubkey))].filter((key) => !owners.includes(key));
-		people.show({ ...known, authors: authors.slice(0, SHOWN) });
-	}
-	// New notes show with the next update, so that the list holds still in a busy topic.
-	const arrived = () => notes.ids.size > 2 * RECENT_NOTES && notes.stop();
-	const filters = () => [{ kinds: [1], limit: RECENT_NOTES }];
-	const notes = eventsOf(undefined, signal).query({ filters, changed: showPeople, arrived }, signal);
-
-	/** @type {() => Promise<Personal>} */
-	async function readPersonal() {
-		if (!isOperator) return { held: 0, owners: [] };
-		const [{ total }, { owners }] = await Promise.all([command("review_list"), ownerCommand("list")]);
-		return { held: total, owners };
-	}
 	return {
-		title: "Overview",
 		content: [
-			problems,
+			!isSetUp(overview) && notice("", "Nothing is set up yet. ", link("start", "Get started")),
+			diagram.element,
 			toReview.element,
-			totals.element,
+			problems,
 			columns(
-				stack(
-					card("Topics", topics.element),
-					card("Last 24 hours", rates.element),
-					card("Your relay", copyable(clientUrl(), "relay URL"), p(link("start", "Connect a client or a phone"))),
+				h("section", { class: "card" }, spread(h("h2", {}, "New events"), period), rates.element, remarks.element),
+				card(
+					"Your relay",
+					copyable(clientUrl(), "relay URL"),
+					p(link("settings/apps", "Connect a client or a phone")),
+					p(link("start", "Set up a timeline, a topic or a bridge")),
+					disclosure("Details", details.element),
 				),
-				stack(card("People", people.element), card("Budgets", budgets.element)),
 			),
 			!isOperator && signInNotice("see owners and held events, or change anything"),
 		],
@@ -129,22 +93,21 @@ export function overviewView({ overview, problems, signal }) {
 		async update(latest) {
 			const { status } = latest;
 			if (!status) return;
-			topics.show(status.topics);
-			budgets.show(status.budgets.pools);
-			const { day } = await request("rates");
-			const neighbors = [...new Set(status.topics.flatMap((topic) => topic.neighbors.map(({ id }) => id)))];
-			rates.show(day);
-			totals.show([
-				[status.store.events, "events stored", "activity"],
-				[neighbors.length, neighbors.length === 1 ? "neighbor" : "neighbors", "topics"],
-				[status.budgets.known_authors, "known authors", "activity"],
-				[sum(day.counts.map((counts) => counts[3])), "refused in 24 hours", "refused"],
+			details.show([
+				["Version", status.version],
+				["Running for", duration(status.uptime_s)],
+				["Settings", status.config.file ?? "defaults"],
+				["Folder", status.data_dir],
+				["Endpoint id", status.endpoint],
 			]);
-			const [{ held, owners }, names] = await Promise.all([readPersonal(), peerNames(latest)]);
-			toReview.show(held);
-			known = { hasOwner: !!latest.has_owner, owners, peers: neighbors.map((id) => ({ id, name: names[id] })) };
-			if (notes.ids.size > 2 * RECENT_NOTES) notes.read();
-			showPeople();
+
+			const [series, names] = await Promise.all([request("rates"), peerNames(latest)]);
+			const total = (/** @type {number} */ place) => sum(series.day.counts.map((counts) => counts[place]));
+			diagram.show(flowsOf(latest, status, total(FROM_CLIENTS), names));
+			rates.show(series[period.value]);
+			remarks.show([total(REFUSED), status.uptime_s < DAY_S ? `${duration(status.uptime_s)} ago` : ""]);
+
+			if (isOperator) toReview.show((await command("review_list")).total);
 		},
 	};
 }

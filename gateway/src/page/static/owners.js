@@ -2,10 +2,7 @@
 import { clientUrl, command, ownerCommand } from "./api.js";
 import { addOwnerForm, offerToBring } from "./bring.js";
 import { fill, h, region } from "./dom.js";
-import { eventsOf } from "./events.js";
-import { feed } from "./feed.js";
-import { cut, moment, number, plural, short } from "./format.js";
-import { noteItem, whereabouts } from "./notes.js";
+import { moment, number, plural, short } from "./format.js";
 import { person, shortKey } from "./people.js";
 import { preview } from "./preview.js";
 import { Relay, allowAuthentication } from "./relay.js";
@@ -19,6 +16,7 @@ import {
 	confirm,
 	copyable,
 	dialog,
+	link,
 	messageOf,
 	muted,
 	notice,
@@ -29,9 +27,7 @@ import {
 	time,
 	toast,
 } from "./widgets.js";
-
-/** Each lookup asks the neighbors, so only this many notes get one unasked. */
-const AUTOMATIC_LOOKUPS = 5;
+import { writersCard } from "./writers.js";
 
 /**
  * Shows a command that signs and publishes the event, and says when it has arrived.
@@ -142,7 +138,7 @@ function outcomeOf({ here, sent, missing_there, reasons_there }) {
 }
 
 /** @type {(owner: Owner) => HTMLElement} */
-export const unfetched = ({ npub, unfetched_messages: count }) =>
+const unfetched = ({ npub, unfetched_messages: count }) =>
 	notice(
 		"warn",
 		`No client has fetched ${plural(count, "direct message")} for ${short(npub)} yet. Add `,
@@ -231,37 +227,10 @@ function listsOf(owner, lists, refresh) {
 	]);
 }
 
-/** @type {(context: Context, authors: string[]) => HTMLElement} */
-function ownNotes(context, authors) {
-	let lookups = 0;
-	/** @type {DrawEvent} */
-	function item(event) {
-		const places = h("div", { class: "muted" });
-		const look = async () =>
-			fill(
-				places,
-				(await whereabouts(event.id)).lines.map((line) => p(line)),
-			);
-		if (lookups++ < AUTOMATIC_LOOKUPS || event.created_at >= context.overview.now)
-			look().catch((error) => fill(places, messageOf(error)));
-		return noteItem(event, {
-			below: [
-				places,
-				h(
-					"div",
-					{ class: "actions" },
-					button("Where is it now?", look, { about: cut(event.content, 30), style: "quiet" }),
-				),
-			],
-		});
-	}
-	return feed(eventsOf(undefined, context.signal), context.signal, { filters: () => [{ authors }], item }).element;
-}
-
 /** @type {ViewFactory} */
-export function owners(context) {
+export function view(context) {
 	const { refresh } = context;
-	/** @type {(owner: Owner) => Promise<void>} */
+	/** @type {(owner: Owner) => Promise<unknown>} */
 	const remove = async ({ npub, pubkey }) =>
 		confirm(
 			`Remove ${short(npub)}?`,
@@ -286,30 +255,20 @@ export function owners(context) {
 			),
 		),
 	);
-	let reading = new AbortController();
-	context.signal.addEventListener("abort", () => reading.abort());
-	const notes = region((/** @type {string[]} */ authors) => {
-		reading.abort();
-		reading = new AbortController();
-		if (authors.length === 0 || context.signal.aborted) return muted("Add your key to see your notes here.");
-		return ownNotes({ ...context, signal: reading.signal }, authors);
-	});
+	const writers = writersCard(refresh);
 	return {
-		title: "Owners",
 		content: [
 			p(
-				"An owner's events are shared at once and kept forever, and plugins do not reject them. The gateway never gets your secret key.",
+				"An owner's events are shared at once and kept forever, and plugins do not reject them. The gateway never gets your secret key. ",
+				link("timeline/mine", "See where your notes went"),
 			),
-			columns(
-				stack(cards.element, card("Add an owner", addOwnerForm(context))),
-				card("Where your notes went", notes.element),
-			),
+			columns(stack(cards.element, card("Add an owner", addOwnerForm(context))), writers.element),
 		],
 		isCostly: true,
 		async update() {
 			/** @type {Owner[]} */
 			const all = (await ownerCommand("list")).owners;
-			notes.show(all.map((owner) => owner.pubkey));
+			await writers.update();
 			cards.show(
 				await Promise.all(
 					all.map(async (owner) => ({ owner, lists: (await ownerCommand("lists", { owner: owner.pubkey })).lists })),

@@ -14,6 +14,7 @@ const profiles = new Map();
 /** @type {(key: string) => void} */
 let watch = () => {};
 let mayLoadPictures = false;
+let isOperator = false;
 /** @type {Map<string, string[]>} The members of the open topic that say that a key writes through them. */
 let via = new Map();
 
@@ -21,8 +22,9 @@ let via = new Map();
  * Reads profiles for one view. The connection opens with the first author.
  * @type {(overview: Overview, signal: AbortSignal) => void}
  */
-export function startPeople({ pictures }, signal) {
+export function startPeople({ pictures, role }, signal) {
 	mayLoadPictures = pictures === true;
+	isOperator = role === "operator";
 	via = new Map();
 	/** @type {typeof watch | undefined} */
 	let follow;
@@ -38,15 +40,20 @@ export function startPeople({ pictures }, signal) {
 }
 
 /**
- * The address, if pictures are on and it is one on the internet: a note must not reach into the local network.
+ * The address, if it is one on the internet: a note must not reach into the local network.
  * @type {(address: unknown) => string | undefined}
  */
-export function pictureUrl(address) {
-	if (!mayLoadPictures || typeof address !== "string" || !URL.canParse(address)) return undefined;
+export function internetUrl(address) {
+	if (typeof address !== "string" || !URL.canParse(address)) return undefined;
 	const { protocol, hostname, href } = new URL(address);
 	const isPublic = /\.[a-z][a-z\d-]+$/.test(hostname) && !/\.(localhost|local|lan|internal|arpa)$/.test(hostname);
 	return protocol === "https:" && isPublic ? href : undefined;
 }
+
+/** @type {(address: unknown) => string | undefined} The same, if pictures are on. */
+export const pictureUrl = (address) => (mayLoadPictures ? internetUrl(address) : undefined);
+
+export const mayTurnPicturesOn = () => isOperator && !mayLoadPictures;
 
 /**
  * One short line, without what could move or imitate the npub beside it.

@@ -2,6 +2,8 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { cut, number } from "./format.js";
+import { editPlugin } from "./plugin-settings.js";
+import { afterPreview } from "./preview.js";
 import {
 	badge,
 	button,
@@ -11,7 +13,6 @@ import {
 	confirm,
 	copyable,
 	dialog,
-	link,
 	messageOf,
 	muted,
 	notice,
@@ -42,26 +43,6 @@ const GRANTS = {
 const ACTIONS = { "reject-query": "reject a query", "narrow-query": "narrow a query" };
 const MAX_LOG_ENTRIES = 200;
 
-/** @type {(type: string, description: string) => Schema} */
-const listOf = (type, description) => ({ type: "array", items: { type }, description });
-/** @type {Record<string, Schema>} The keys of `plugin set`. */
-const OPTIONS = {
-	shadow: { type: "boolean", description: "In shadow mode, verdicts are only logged" },
-	topics: listOf("string", "Empty for all"),
-	kinds: listOf("integer", "Empty for all"),
-	origins: listOf("string", "Any of client, gossip, fetch, import and upstream; empty for all"),
-	directions: listOf("string", "Any of in, to-topics and to-upstream"),
-	order: { type: "integer", description: "The lowest decides first" },
-	on_failure: { enum: ["stop", "pass"], description: "What happens to an event on which the plugin fails" },
-	time_ms: { type: "integer", description: "Time limit per event" },
-	memory_mib: { type: "integer", description: "Memory limit" },
-	output_bytes: { type: "integer", description: "Size limit of a verdict or log line" },
-	kv_bytes: { type: "integer", description: "Size limit of its own data" },
-	kv_keys: { type: "integer", description: "Limit on keys in its own data" },
-	timer_s: { type: "integer", description: "Seconds between runs of its timer" },
-	download_interval_s: { type: "integer", description: "Seconds between downloads" },
-};
-
 /** @type {(counts: Record<string, number>) => string} */
 const tally = (counts) =>
 	Object.entries(counts)
@@ -71,70 +52,6 @@ const tally = (counts) =>
 
 /** @type {(grants: string[]) => string} */
 const mayDo = (grants) => grants.map((grant) => GRANTS[grant] ?? `use “${grant}”`).join("; ");
-
-/** @type {(id: string, refresh: Refresh) => Promise<void>} */
-async function editSettings(id, refresh) {
-	const { schema, values, hidden, editable } = await command("plugin_settings", { id });
-	if (!editable || !schema) {
-		dialog(
-			`Settings of ${id}`,
-			p(
-				"The page cannot change a program, or a plugin without a schema. Use ",
-				code(`nostr-gateway plugin config ${id}`),
-				".",
-			),
-		);
-		return;
-	}
-	// Loaded on demand, to keep a first visit small.
-	const { fieldsOf } = await import("./schema.js");
-	const { elements, changes } = fieldsOf(schema, values, hidden);
-	confirm(
-		`Settings of ${id}`,
-		muted("They apply at once, to new events."),
-		"Save",
-		async () => {
-			const changed = changes();
-			const unset = Object.keys(changed).filter((key) => changed[key] === undefined);
-			const { state } = await command("plugin_configure", { id, set: changed, unset });
-			await refresh();
-			toast(
-				state && "broken" in state
-					? `Saved, but ${id} does not run: ${state.broken.cause}`
-					: `Saved the settings of ${id}.`,
-			);
-		},
-		elements,
-	);
-}
-
-/** @type {(id: string, refresh: Refresh) => Promise<void>} */
-async function editOptions(id, refresh) {
-	const { applies_to, limits, order, on_failure, dry_run, timer_s, download_interval_s } = await command(
-		"plugin_show",
-		{ id },
-	);
-	if (!applies_to) throw new Error(`the manifest of ${id} cannot be read`);
-	/** @type {Values} */
-	const values = { ...applies_to, ...limits, order, on_failure, shadow: dry_run, timer_s, download_interval_s };
-	// A program has fewer limits, and few plugins have intervals.
-	const properties = Object.fromEntries(Object.entries(OPTIONS).filter(([key]) => values[key] !== undefined));
-	const { fieldsOf } = await import("./schema.js");
-	const { elements, changes } = fieldsOf({ properties }, values, []);
-	confirm(
-		`Options of ${id}`,
-		muted("They apply at once, and updates keep them."),
-		"Save",
-		async () => {
-			const set = changes();
-			for (const key in set) if (set[key] === undefined) throw new Error(`Check ${key}: it needs a value`);
-			if (Object.keys(set).length) await command("plugin_set", { id, set });
-			await refresh();
-			toast(`Saved the options of ${id}.`);
-		},
-		elements,
-	);
-}
 
 /** @type {(entry: PluginLogEntry) => Child} */
 const logEntry = ({ at, action, shadow, text, case: input }) =>
@@ -212,12 +129,20 @@ function askToInstall({ id, description, grants, optional_grants, notices }, ref
 	);
 }
 
+/** @type {(id: string, refresh: Refresh) => Promise<unknown>} */
+const askToRemove = (id, refresh) =>
+	afterPreview(`Remove ${id}`, "plugin_remove", { id }, async () => {
+		await command("plugin_remove", { id });
+		toast(`Removed ${id}.`);
+		await refresh();
+	});
+
 /** @type {ViewFactory} */
-export function plugins({ overview, refresh }) {
+export function view({ overview, refresh }) {
 	const isOperator = overview.role === "operator";
 
 	/** @type {(plugin: PluginWithCalls) => Child[]} */
-	function cells({ id, version, state, sandboxed, dry_run, outdated, previous, update, passes_all, calls }) {
+	function cells({ id, version, state, sandboxed, dry_run, outdated, previous, update, passes_all, calls, isShipped }) {
 		const [name] = Object.keys(state);
 		/** @type {{cause?: string}[]} */
 		const [{ cause }] = Object.values(state);
@@ -257,12 +182,12 @@ export function plugins({ overview, refresh }) {
 			tally(calls),
 			isOperator &&
 				row(
-					button("Settings", () => editSettings(id, refresh), { about: id }),
-					button("Options", () => editOptions(id, refresh), { about: id }),
+					button("Settings", () => editPlugin(id, refresh), { about: id }),
 					button("Log", () => showLog(id), { about: id }),
 					switchTo("Update", "plugin_update", outdated),
 					switchTo("Roll back", "plugin_rollback", previous),
 					toggle,
+					isShipped && sandboxed && button("Remove", () => askToRemove(id, refresh), { about: id }),
 				),
 		];
 	}
@@ -280,40 +205,30 @@ export function plugins({ overview, refresh }) {
 			all.length === 0 && "All are installed. ",
 			"Others are installed on the command line, with ",
 			code("nostr-gateway plugin add"),
+			". To write your own: ",
+			code("nostr-gateway plugin new"),
+			", and then ",
+			code("nostr-gateway plugin build"),
 			".",
 		),
 	]);
 	return {
-		title: "Plugins",
 		content: [
-			card(
-				"In the order in which they decide",
-				list.element,
-				isOperator &&
-					muted(
-						"What they reject is under ",
-						link("refused", "Refused"),
-						", what they hold or hide under ",
-						link("moderation", "Moderation"),
-						".",
-					),
-			),
+			card("In the order in which they decide", list.element),
 			isOperator && card("Shipped with the gateway", shipped.element),
 			!isOperator && signInNotice("install and change plugins"),
 		],
 		async update({ status }) {
+			const offered = isOperator ? (await command("plugin_shipped")).plugins : [];
+
 			// A plugin may have been removed since the status was read.
 			const shown = (status?.plugins ?? []).map(async (plugin) => ({
 				...plugin,
+				isShipped: offered.some(({ id }) => id === plugin.id),
 				calls: (await command("plugin_show", { id: plugin.id }).catch(() => undefined))?.calls ?? {},
 			}));
 			list.show(await Promise.all(shown));
-			if (isOperator)
-				shipped.show(
-					(await command("plugin_shipped")).plugins.filter(
-						(/** @type {Reply.ShippedPlugin} */ plugin) => !plugin.installed,
-					),
-				);
+			shipped.show(offered.filter((plugin) => !plugin.installed));
 		},
 	};
 }

@@ -1,6 +1,6 @@
 // Shows what a command would destroy or publish, in the same words as the command line.
 import { command } from "./api.js";
-import { confirm, messageOf, muted, stack, withCode } from "./widgets.js";
+import { confirm, messageOf, p, stack, withCode } from "./widgets.js";
 
 /**
  * Await it before a dialog opens, so that no button moves under the pointer.
@@ -8,7 +8,7 @@ import { confirm, messageOf, muted, stack, withCode } from "./widgets.js";
  */
 export async function preview(name, fields) {
 	const { lines } = await command("preview", { request: { command: name, ...fields } });
-	return stack(lines.map((line) => muted(withCode(`${messageOf(line)}.`))));
+	return stack(lines.map((line) => p(withCode(`${messageOf(line)}.`))));
 }
 
 /**

@@ -7,16 +7,19 @@ import { badge, bdi, button, card, code, link, muted, p, row, time, withCode } f
 
 /** @type {[RegExp, string][]} The view that has the details, by code. */
 const VIEWS = [
-	[/^(stream|disk)_/, "activity"],
-	[/^(plugin|job|download)_/, "plugins"],
+	[/^(stream_|relay_lost)/, "bridges"],
+	[/^(disk|size|backup)_/, "settings/disk"],
+	[/^(plugin|job|download)_/, "moderation/plugins"],
 	[/^(review|queue)_/, "moderation"],
-	[/^(outbox|delivery|inbox|list)_/, "owners"],
+	[/^(inbox|list)_/, "settings/owners"],
+	[/^(outbox|delivery)_/, "timeline/mine"],
 	[/^follow_/, "timeline"],
 ];
 
 /** @type {(problem: Reply.Problem) => string | undefined} */
 function viewOf({ code: name, subject }) {
-	if (/^(topic|answers)_/.test(name)) return `topics/${encodeURIComponent(subject)}`;
+	if (name.startsWith("stream_") && subject === "timeline") return "timeline";
+	if (/^(topic|answers|mailbox)_/.test(name)) return `topics/${encodeURIComponent(subject)}`;
 	return VIEWS.find(([pattern]) => pattern.test(name))?.[1];
 }
 
@@ -43,7 +46,7 @@ function item(problem, role, refresh) {
 		muted("Since ", time(since), ". To do: ", withCode(remedy), ": ", code(problem.command)),
 		row(
 			badge(problem.code, severity === "serious" ? "bad" : "warn"),
-			view && link(view, "Open"),
+			view && link(view, problem.code === "list_shrunk" ? "Restore it" : "Open"),
 			canResolve && problem.code === "delivery_failed" && control("Retry", "problem_retry"),
 			canResolve && control("Dismiss", "problem_dismiss"),
 		),

@@ -2,6 +2,7 @@
 import { command } from "./api.js";
 import { h, region } from "./dom.js";
 import { number, plural } from "./format.js";
+import { kindName } from "./kinds.js";
 import { person } from "./people.js";
 import { badge, bdi, card, field, form, identifier, muted, p, select, table, time } from "./widgets.js";
 
@@ -26,18 +27,6 @@ const CAUSES = {
 	routing: "nowhere to deliver",
 	error: "gateway failure",
 };
-/** @type {Record<number, string>} */
-const KINDS = {
-	0: "profile",
-	1: "note",
-	3: "follow list",
-	4: "direct message",
-	5: "deletion",
-	6: "repost",
-	7: "reaction",
-	1059: "direct message",
-	30023: "article",
-};
 
 /** @type {(refusal: Pick<Reply.SavedRefusal, "cause" | "plugin" | "reason">) => Child} */
 function why({ cause, plugin, reason }) {
@@ -53,7 +42,7 @@ function why({ cause, plugin, reason }) {
 }
 
 /** @type {ViewFactory} */
-export function refused({ overview }) {
+export function view({ overview }) {
 	/** @type {Strings} */
 	let search = { period: PERIODS[0][0] };
 	let now = overview.now;
@@ -71,7 +60,7 @@ export function refused({ overview }) {
 							? person(author)
 							: [identifier("npub", author), muted("signature not checked")]
 						: "unknown",
-					[id && identifier("note", id), kind !== null && muted(KINDS[kind] ?? `kind ${kind}`)],
+					[id && identifier("note", id), kind !== null && muted(kindName(kind))],
 					bdi(source),
 				]),
 				"",
@@ -117,7 +106,6 @@ export function refused({ overview }) {
 		});
 	}
 	return {
-		title: "Refused events",
 		content: [
 			p(
 				"Why an event was not stored. The gateway keeps who sent it and the reason, but not its text. If it was refused before its signature was checked, the author is only what the sender claimed.",

@@ -30,6 +30,11 @@ declare namespace Reply {
 		"owner lists": Histories;
 		"owner restore_list": Restoring;
 		"owner where": EventLocation;
+		"owner send": EventLocation;
+		"settings": PageSettings;
+		"config_set": SettingSaved;
+		"autostart": AutostartChanged;
+		"topic_leave_defaults": LeftDefaults;
 		"phone_on": PhoneReport;
 		"phone_off": PhoneReport;
 		"phone_status": PhoneReport;
@@ -37,6 +42,7 @@ declare namespace Reply {
 		"upstream_remove": StreamRemoved;
 		"upstream_pause": Paused;
 		"upstream_resume": Paused;
+		"upstream_edit": StreamEdited;
 		"timeline_on": TurnedOn;
 		"timeline_off": TurnedOff;
 		"timeline_status": Timeline;
@@ -49,6 +55,7 @@ declare namespace Reply {
 		"plugin_shipped": ShippedPlugins;
 		"plugin_install": PluginChanged;
 		"plugin_set": PluginChanged;
+		"plugin_remove": PluginRemove;
 		"plugin_update": PluginChanged;
 		"plugin_rollback": PluginChanged;
 		"review_decide": Decided;
@@ -59,6 +66,8 @@ declare namespace Reply {
 		"ban": RuleChanged;
 		"unban": RuleChanged;
 		"banned": RuleLists;
+		"allow": RuleChanged;
+		"unallow": RuleChanged;
 		"peer_names": Names;
 		"peer_name": PeerName;
 		"topic_sync": { done: Synchronized; lines: SyncStep[]; total: number };
@@ -96,6 +105,10 @@ declare namespace Reply {
 		origins: Array<OriginKind>;
 		topics: Array<TopicName>;
 	};
+	type AutostartChanged = {
+		notes: Array<string>;
+	};
+	type AutostartState = "off" | "on" | "other_gateway";
 	type Brought = {
 		npub: string;
 		results: Array<unknown>;
@@ -234,7 +247,9 @@ declare namespace Reply {
 	type EventLocation = {
 		audience: string;
 		author: string;
+		can_send_to: Array<string>;
 		deliveries: Array<DeliveryStatus>;
+		fate: Fate | null;
 		from: string | null;
 		id: EventId;
 		kind: number;
@@ -257,6 +272,12 @@ declare namespace Reply {
 		keys: Array<PublicKey>;
 		nothing_instead: number;
 		why: string;
+	};
+	type Fate = {
+		delivered: Array<string>;
+		failed: Array<string>;
+		is_only_here: boolean;
+		pending: Array<string>;
 	};
 	type FetchProgress = {
 		percent: number;
@@ -400,6 +421,10 @@ declare namespace Reply {
 		uncollected?: Array<MailReach>;
 		uninformed?: Array<string>;
 	};
+	type LeftDefaults = {
+		kept: Array<TopicName>;
+		left: Array<TopicName>;
+	};
 	type LeftOut = {
 		hidden: number;
 		is_partial: boolean;
@@ -477,6 +502,7 @@ declare namespace Reply {
 		is_over_limit: boolean;
 		is_safe_to_stop: boolean;
 		members: Array<MailReach>;
+		members_with: number;
 		members_without: number;
 		name: TopicName;
 		not_emptied: Array<RelayFailure>;
@@ -491,6 +517,7 @@ declare namespace Reply {
 		is_over_limit: boolean;
 		is_safe_to_stop: boolean;
 		members: Array<MailReach>;
+		members_with: number;
 		members_without: number;
 		relays: Array<string>;
 		summary: string;
@@ -602,6 +629,20 @@ declare namespace Reply {
 	type Owners = {
 		owners: Array<OwnerStatus>;
 	};
+	type PageSettings = {
+		admins_name: string | null;
+		autostart: AutostartState;
+		backup_folder: string;
+		daily_backups: number;
+		daily_files: Array<string>;
+		key_file: string | null;
+		max_bytes: number;
+		name: string;
+		next_max_bytes: number;
+		outbox: boolean;
+		pictures: boolean;
+		writers: string;
+	};
 	type Paused = {
 		name: string;
 		was_paused: boolean;
@@ -658,6 +699,9 @@ declare namespace Reply {
 		version: string;
 		waiting?: number | null;
 		world?: string;
+	};
+	type PluginRemove = {
+		id: string;
 	};
 	type PluginState = {
 		ready: {
@@ -728,7 +772,7 @@ declare namespace Reply {
 		since: number;
 		subject: string;
 	};
-	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "size_limit_reached" | "size_limit_too_small" | "unsent_removed" | "secrets_unreadable" | "address_missing" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unsaved" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "stream_unsent" | "relay_lost_events" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_list_missing" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
+	type ProblemCode = "database_damaged" | "disk_full" | "store_failing" | "endpoint_closed" | "duplicate_identity" | "disk_low" | "size_limit_reached" | "size_limit_too_small" | "unsent_removed" | "secrets_unreadable" | "backup_failed" | "address_missing" | "clock_wrong" | "offline" | "tls_failing" | "certificate_expiring" | "tunnel_detected" | "drafts_shared" | "config_invalid" | "restart_needed" | "topic_failed" | "topic_paused" | "topic_not_accepted" | "mailbox_failing" | "access_unsaved" | "access_unconfirmed" | "answers_waiting" | "target_missing" | "files_over_quota" | "files_missing" | "files_orphaned" | "outbox_without_owner" | "outbox_without_relay" | "delivery_waiting" | "delivery_failed" | "inbox_closed" | "list_shrunk" | "stream_stopped" | "stream_away" | "stream_refused" | "stream_incomplete" | "stream_lagging" | "stream_unsent" | "relay_lost_events" | "follow_list_missing" | "plugin_down" | "plugin_failing" | "plugin_ineffective" | "plugin_list_missing" | "private_address" | "plugin_warning" | "plugin_update_refused" | "job_failing" | "download_failing" | "queue_full" | "review_waiting" | "job_waiting" | "unknown";
 	type PublicKey = string;
 	type PublishState = "sending" | "away" | "idle" | "slower" | "paused" | "waiting";
 	type PublishStatus = {
@@ -865,6 +909,10 @@ declare namespace Reply {
 		verified: boolean;
 	};
 	type Secrets = "with their key" | "without their key" | "encrypted with a key that is elsewhere" | "in the keyring" | "none";
+	type SettingSaved = {
+		needs_restart: boolean;
+		overridden_by: string | null;
+	};
 	type Severity = "serious" | "warning";
 	type ShippedPlugin = {
 		description: string;
@@ -903,6 +951,13 @@ declare namespace Reply {
 		joined: Array<TopicName>;
 		name: string;
 		relay: RelayProbe;
+		running: boolean;
+		warnings: Array<string>;
+	};
+	type StreamEdited = {
+		changed: Array<string>;
+		file: string;
+		name: string;
 		running: boolean;
 		warnings: Array<string>;
 	};

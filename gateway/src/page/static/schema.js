@@ -11,6 +11,9 @@ const isScalar = (schema) => ["string", "integer", "number"].includes(String(sch
 /** @type {(schema?: Schema) => boolean} */
 const isKeyList = (schema) => schema?.items?.format === "public-key";
 
+/** @type {(name: string, schema?: Schema) => string} */
+const titleOf = (name, schema) => messageOf(schema?.title ?? name.replaceAll("_", " "));
+
 /** @type {(schema: Schema, value: unknown) => string} */
 const toText = ({ format }, value) =>
 	format === "public-key" && isHex(value) ? bech32("npub", value) : String(value ?? "");
@@ -84,6 +87,7 @@ function control(schema, value, isWithheld) {
 
 /** @type {(name: string, schema: Schema, value: any, isWithheld: boolean, depth: number) => Input} */
 function input(name, schema, value, isWithheld, depth) {
+	const title = titleOf(name, schema);
 	const description = schema.description && `${messageOf(schema.description).replace(/\.$/, "")}. `;
 	if (schema.properties && depth < MAX_DEPTH && !isWithheld) {
 		const group = fieldsOf(schema, value ?? {}, [], depth + 1);
@@ -91,7 +95,7 @@ function input(name, schema, value, isWithheld, depth) {
 			element: h(
 				"fieldset",
 				{ class: "stack" },
-				h("legend", {}, name),
+				h("legend", {}, title),
 				h("p", { class: "muted" }, description),
 				group.elements,
 			),
@@ -102,7 +106,7 @@ function input(name, schema, value, isWithheld, depth) {
 		};
 	}
 	const { element, read, hint } = control(schema, value, isWithheld);
-	return { element: h("label", {}, h("strong", {}, name), aside(description, hint), element), read };
+	return { element: h("label", {}, h("strong", {}, title), aside(description, hint), element), read };
 }
 
 /**
@@ -127,7 +131,9 @@ export function fieldsOf(schema, values, withheld, depth = 0) {
 					const value = read();
 					return JSON.stringify(value) === before ? [] : [[name, value]];
 				} catch (error) {
-					throw new Error(`Check ${name}: ${error instanceof Error ? error.message : error}`);
+					throw new Error(
+						`Check “${titleOf(name, schema.properties?.[name])}”: ${error instanceof Error ? error.message : error}`,
+					);
 				}
 			}),
 		);

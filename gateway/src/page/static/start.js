@@ -1,188 +1,173 @@
-// The view for the first minute: the timeline, the URL, where it goes, a test note, the owner, a phone.
-import { base, clientUrl, ownerCommand, request } from "./api.js";
-import { addOwnerForm } from "./bring.js";
-import { fill, h, region } from "./dom.js";
-import { eventsOf } from "./events.js";
-import { feed } from "./feed.js";
-import { whereabouts } from "./notes.js";
-import { unfetched } from "./owners.js";
-import { person } from "./people.js";
-import { phone } from "./phone.js";
-import { Relay, allowAuthentication } from "./relay.js";
-import { timelineCard } from "./timeline.js";
-import {
-	card,
-	choices,
-	columns,
-	copyable,
-	facts,
-	form,
-	link,
-	muted,
-	notice,
-	p,
-	signInNotice,
-	stack,
-	topicLink,
-} from "./widgets.js";
+// The first run: asks what the gateway is for, sets that up, and leads to the view in which its notes arrive.
+import { clientUrl, command, ownerCommand } from "./api.js";
+import { askToAdd, bridgeFields } from "./bridge-form.js";
+import { h } from "./dom.js";
+import { createTopic, joinTopic, leaveDefaultTopics, topicAddress } from "./join.js";
+import { bech32, publicKey } from "./keys.js";
+import { signer } from "./relay.js";
+import { publishTestNote } from "./test-note.js";
+import { expectArrival } from "./welcome.js";
+import { button, checkbox, code, field, link, messageOf, muted, radio, tallForm, toast } from "./widgets.js";
 
-/** @type {[string, string][]} */
-const RECIPES = [
-	[
-		"Jumble",
-		"Settings → Relays → Read & Write Relays → Add, then Save. Turn on Settings → System → “Allow insecure connections”. Leave “Protected” off, except in private topics.",
-	],
-	["noStrudel", "Settings → Mailboxes → add it to the outbox and the inbox relays."],
-	["Snort", "Settings → Relays → Add, then Save. “Use Local Relay” is only a cache."],
-	["Notedeck", "Settings → Configure relays → Add relay."],
-	["Amethyst", "Menu → Relays → Local Relays → Add, then Save."],
-	["Damus", "Menu → Relays → Add relay. Type the ws:// too."],
-];
-const LOOPBACK = /^(localhost|127\.[\d.]+|\[::1\])$/;
+/** @type {(...fields: Child[]) => HTMLFieldSetElement} A disabled one is neither checked nor submitted. */
+const panel = (...fields) => h("fieldset", { class: "stack plain" }, fields);
 
-/** @type {ViewFactory} */
-export function start(context) {
-	const { overview, description } = context;
-	const isLoopback = LOOPBACK.test(base.hostname);
-	const owners = region((/** @type {Owner[]} */ all) =>
-		all.length
-			? [
-					all.map(({ pubkey }) => p(person(pubkey))),
-					all.filter((owner) => owner.unfetched_messages > 0).map(unfetched),
-					p(link("owners", "See where your notes went")),
-				]
-			: [
-					p(
-						"You can also become an owner without a timeline. An owner's notes are shared at once and kept forever, and so are old versions of their follow list.",
-					),
-					addOwnerForm(context),
-				],
-	);
-	const timeline = overview.role === "operator" ? timelineCard(context) : undefined;
-	const test = testNote(context);
-	const phones = phone(overview, isLoopback);
-	const phoneCard = card("On your phone", phones.content);
-	const connect = card(
-		"Add this relay to your client",
-		copyable(clientUrl(), "relay URL"),
-		h(
-			"details",
-			{ open: true },
-			h("summary", {}, "Where it goes"),
-			facts(RECIPES),
-			muted(
-				"Coracle, Gossip and Primal cannot publish to a local relay. Chrome, Edge and Firefox may ask whether a web client may reach this device: allow it. In Brave, turn Shields off for the site. Safari blocks it: use another browser, an app, or a wss:// address.",
-			),
-		),
+/** @type {(context: Context) => Purpose} */
+function timelinePurpose() {
+	const asked = muted();
+	command("timeline_status").then(
+		({ index_relays: relays }) => asked.append(`Without one, the gateway asks ${relays.join(", ")}.`),
+		() => {},
 	);
 	return {
-		title: "Get started",
-		content: [
-			base.hostname === "localhost"
-				? notice(
-						"",
-						"Use ",
-						h("a", { href: clientUrl().replace("ws", "http") }, "127.0.0.1"),
-						" instead of localhost, here and in your client. Clients take localhost for a cache, so the gateway does not share what they write there.",
-					)
-				: description && p(description),
-			overview.role === "local" && signInNotice("turn on your timeline, or choose the owner"),
-			timeline
-				? columns(stack(timeline.element, card("Owner", owners.element)), stack(connect, test.element))
-				: columns(connect, stack(test.element, overview.role === "visitor" && phoneCard)),
-			overview.role !== "visitor" &&
-				columns(
-					stack(
-						card(
-							"A second machine",
-							p(
-								"Start a gateway there. Gateways in the same topic find each other, and then exchange notes. If they do not, open the topic under ",
-								link("topics", "Topics"),
-								", and give the other gateway its link.",
-							),
-						),
-						card(
-							"A private conversation",
-							p(
-								"Create a private topic under ",
-								link("topics", "Topics"),
-								", and give your friend an invite. You can both write on this page, with a browser extension that signs.",
-							),
-						),
-					),
-					phoneCard,
-				),
-			overview.role === "visitor" && [
-				card("Latest notes", feed(eventsOf(undefined, context.signal), context.signal, { hasSearch: true }).element),
-				signInNotice("manage this gateway"),
-			],
-		],
-		async update({ status }) {
-			test.offer(status?.topics.map((topic) => topic.name) ?? []);
-			if (overview.role === "operator") owners.show((await ownerCommand("list")).owners);
-			await timeline?.update();
-			await phones.update();
+		title: "Keep my timeline",
+		effect: "A searchable copy of your notes, your mentions, and 30 days of the people you follow.",
+		verb: "Turn on my timeline",
+		needsKey: true,
+		fields: panel(
+			field("A relay that you use (optional)", "relay", { placeholder: "wss://relay.example.org" }),
+			asked,
+			muted("Your relays, and those of the people you follow, learn your key and IP address."),
+			checkbox("Outbox: send what I write from now on to my relays, and to the people I mention", "outbox", {
+				checked: true,
+			}),
+		),
+		async run({ key, relay, outbox }, { leave, finish }) {
+			await leave();
+			const request = { key: publicKey(key), relays: relay ? [relay] : [], outbox: !!outbox };
+			const { outbox: isOn } = await command("timeline_on", request);
+			if (isOn && !outbox) await command("config_set", { key: "outbox.enabled", value: "false" });
+			await finish("#/timeline");
 		},
 	};
 }
 
-/**
- * Publishes a note, and reads it back over another connection.
- * @type {(context: Context) => TopicOffer}
- */
-function testNote({ overview, signal }) {
-	const steps = h("ol", { "aria-live": "polite" });
-	const select = h("select", { name: "topic" });
-	const label = h("label", { hidden: true }, "Topic", select);
-	const topics = region((/** @type {string[]} */ names) => choices(names.map((name) => [name, name])), select);
-	/** @type {(...text: Child[]) => HTMLElement} */
-	const step = (...text) => steps.appendChild(h("li", {}, text));
-
-	/** @type {(topic: string | undefined, connections: AbortSignal) => Promise<void>} */
-	async function run(topic, connections) {
-		const { event } = await request("test-note");
-		const began = performance.now();
-		/** @type {Promise<string>} */
-		const arrived = new Promise((resolve) => {
-			new Relay(topic, connections).subscribe({ ids: [event.id] }, { event: () => resolve(""), closed: resolve });
-			setTimeout(resolve, 15_000, "no answer");
-		});
-		const remark = await new Relay(topic, connections).publish(event);
-		step("Stored", topic !== undefined && [" in ", topicLink(topic)], remark ? ` (${remark}).` : ".");
-		const problem = await arrived;
-		step(
-			problem
-				? `It could not be read back: ${problem}.${problem.startsWith("auth") ? " This needs a browser extension that signs." : ""}`
-				: `Read back, as your client would, after ${Math.ceil(performance.now() - began)} ms.`,
-		);
-		if (overview.role !== "operator") return;
-		const places = step("Asking the neighbors…");
-		for (let attempt = 0; attempt < 5 && !signal.aborted; attempt++) {
-			const { lines, isComplete } = await whereabouts(event.id);
-			fill(places, lines);
-			if (isComplete) break;
-			await new Promise((resolve) => setTimeout(resolve, 1000));
-		}
-	}
-
-	const publish = form([label], "Publish a test note", ({ topic }) => {
-		const connections = new AbortController();
-		fill(steps);
-		allowAuthentication();
-		return run(topic, connections.signal).finally(() => connections.abort());
-	});
+/** @type {(context: Context) => Purpose} */
+function topicPurpose({ refresh }) {
 	return {
-		element: card(
-			"Try it",
-			publish,
-			steps,
-			muted("The note is signed with a throwaway key. Everyone in the topic can read it for ten minutes."),
+		title: "Join or make a topic",
+		effect: "A channel that gateways share directly: public, or a private room for your friends.",
+		verb: "Open the topic",
+		fields: panel(
+			field("Name, link or invite", "topic", { required: true }),
+			radio("kind", "join", "Join it", "With a name, it is public: anyone who knows the name can read it.", true),
+			radio("kind", "room", "Make a private room with this name", "Only those you invite can read it."),
+			checkbox("Publish a test note there, which expires in ten minutes", "test", { checked: true }),
 		),
-		offer(names) {
-			const chosen = select.value || "global";
-			topics.show(names);
-			if (names.includes(chosen) && select.value !== chosen) select.value = chosen;
-			label.hidden = names.length === 0;
+		async run({ topic, kind, test }, { addOwner, leave, finish }) {
+			await leave();
+			await addOwner();
+
+			/** @param {Reply.Joined} joined */
+			async function entered({ name, private: isPrivate }) {
+				// The members of someone else's room need no test, and its history arrives anyway.
+				if (test && (kind === "room" || !isPrivate))
+					await publishTestNote(name).catch((error) => toast(`No test note: ${messageOf(error)}`));
+				await finish(topicAddress(name));
+			}
+			return kind === "room" ? createTopic(topic, true, refresh, entered) : joinTopic(topic, refresh, entered);
 		},
+	};
+}
+
+/** @type {(context: Context) => Purpose} */
+function bridgePurpose({ overview }) {
+	const bridge = bridgeFields(overview, { isFirst: true });
+	return {
+		title: "Bridge a relay",
+		effect: "Copy a public relay's notes into a topic, or yours to the relay.",
+		verb: "Preview the bridge",
+		fields: panel(bridge.elements),
+		async run(values, { addOwner, leave, finish }) {
+			// The preview counts the owner's notes.
+			const request = bridge.read(values);
+			await addOwner();
+			await askToAdd(request, () => finish(topicAddress(values.topic)), leave);
+		},
+	};
+}
+
+/** @type {(topics: string[]) => Child} */
+const defaultTopicsQuestion = (topics) =>
+	topics.length > 0 &&
+	h(
+		"fieldset",
+		{ class: "stack" },
+		h("legend", {}, `Stay in the public ${topics.length === 1 ? "topic" : "topics"} ${topics.join(", ")}?`),
+		radio("defaults", "stay", "Stay", "What you write also goes there, and its members see your IP address.", true),
+		radio("defaults", "leave", "Leave", "What you write goes only where you choose."),
+	);
+
+/** @type {ViewFactory} */
+export function view(context) {
+	const { overview, refresh } = context;
+	const purposes = [timelinePurpose, topicPurpose, bridgePurpose].map((purpose) => purpose(context));
+	let chosen = purposes[0];
+
+	const keyLabel = h("span");
+	const key = h("input", { name: "key", placeholder: "npub1…", autocomplete: "off", spellcheck: "false" });
+	ownerCommand("list").then(
+		({ owners: [first] }) => (key.value ||= first?.npub ?? ""),
+		() => {},
+	);
+	const askExtension = async () => (key.value = bech32("npub", await signer().getPublicKey()));
+
+	/** @type {(values: Strings) => SetupSteps} */
+	const stepsOf = (values) => ({
+		addOwner: async () => values.key && ownerCommand("add", { key: publicKey(values.key) }),
+		leave: async () => values.defaults === "leave" && leaveDefaultTopics(),
+		async finish(target) {
+			await refresh();
+			expectArrival();
+			location.hash = target;
+		},
+	});
+
+	const question = h(
+		"fieldset",
+		{ class: "purposes" },
+		h("legend", {}, h("h2", {}, "What do you want to do first?")),
+		purposes.map((purpose, index) => {
+			const choice = radio("purpose", String(index), purpose.title, purpose.effect, purpose === chosen);
+			choice.onchange = () => choose(purpose);
+			return choice;
+		}),
+	);
+	const setup = tallForm(
+		[
+			question,
+			h("label", {}, keyLabel, key),
+			muted(
+				"It becomes an owner, whose notes are kept for good, and whose phone may use all private topics. ",
+				overview.has_owner && ["Earlier ", link("settings/owners", "owners"), " stay. "],
+				button("Use my extension's key", askExtension, { style: "link" }),
+			),
+			purposes.map(({ fields }) => fields),
+			defaultTopicsQuestion(overview.default_topics ?? []),
+		],
+		chosen.verb,
+		(values) => {
+			// A wrong key must be refused before anything is set up.
+			if (values.key) publicKey(values.key);
+			return chosen.run(values, stepsOf(values));
+		},
+	);
+
+	/** @param {Purpose} purpose */
+	function choose(purpose) {
+		chosen = purpose;
+		for (const { fields } of purposes) fields.hidden = fields.disabled = fields !== purpose.fields;
+		key.required = !!purpose.needsKey;
+		keyLabel.textContent = purpose.needsKey ? "Your public key" : "Your public key (optional)";
+		setup.querySelector("button.primary")?.replaceChildren(purpose.verb);
+	}
+	choose(chosen);
+
+	return {
+		title: "Get started",
+		content: [
+			h("section", { class: "card narrow" }, setup),
+			muted("The relay runs already, at ", code(clientUrl()), ". ", link("settings/apps", "Use it in a client")),
+		],
 	};
 }

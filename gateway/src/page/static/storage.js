@@ -42,3 +42,6 @@ export const savedIds = (key, max) => ({
 		save(key, [...all].slice(0, max).join(" "));
 	},
 });
+
+/** The events that this browser has signed on the page. */
+export const writtenHere = savedIds("written", 1000);

@@ -2,15 +2,17 @@
 import { clientUrl, command } from "./api.js";
 import { conversation } from "./conversation.js";
 import { h, region } from "./dom.js";
+import { checkDeliveries } from "./fate.js";
 import { amount, number, plural } from "./format.js";
+import { managedTopics } from "./join.js";
 import { moderatorsCard } from "./moderators.js";
-import { checkDeliveries } from "./own.js";
 import { peerLabel, peerNames, person, renameButton } from "./people.js";
 import { network, qrCode } from "./pictures.js";
 import { preview } from "./preview.js";
 import { allowedSites } from "./sites.js";
-import { privateBadge, topicState } from "./topics.js";
+import { privateBadge, topicState } from "./topic-state.js";
 import {
+	badge,
 	bdi,
 	button,
 	card,
@@ -18,6 +20,7 @@ import {
 	confirm,
 	copyable,
 	dialog,
+	disclosure,
 	facts,
 	field,
 	link,
@@ -70,8 +73,23 @@ async function share(title, text, what, moderators, advice) {
 	]);
 }
 
+/** @type {(name: string, parts: HTMLElement[]) => HTMLElement} Shows and hides a topic's administration. */
+function manageButton(name, parts) {
+	function show() {
+		const isOpen = managedTopics.has(name);
+		for (const part of parts) part.hidden = !isOpen;
+		element.setAttribute("aria-expanded", String(isOpen));
+	}
+	const element = button("Invite and manage", () => {
+		if (!managedTopics.delete(name)) managedTopics.add(name);
+		show();
+	});
+	show();
+	return element;
+}
+
 /** @type {ViewFactory} */
-export function topic(context) {
+export function view(context) {
 	const { overview, argument: name, refresh } = context;
 	const isOperator = overview.role === "operator";
 	const joined = overview.status?.topics.find((other) => other.name === name);
@@ -110,7 +128,7 @@ export function topic(context) {
 		);
 	}
 
-	/** @type {(isAdmin: boolean) => Promise<void>} */
+	/** @type {(isAdmin: boolean) => Promise<unknown>} */
 	const leave = async (isAdmin) =>
 		confirm(
 			`Leave ${name}?`,
@@ -134,7 +152,7 @@ export function topic(context) {
 		);
 
 	const state = region(
-		(/** @type {Topic} */ now) => [now.private ? privateBadge("Private topic") : "Public topic", topicState(now)],
+		(/** @type {Topic} */ now) => [now.private ? privateBadge("Private") : badge("public", "muted"), topicState(now)],
 		row(),
 	);
 	const membership = region(
@@ -155,6 +173,10 @@ export function topic(context) {
 			button("Leave", () => leave(isAdmin)),
 		],
 		row(),
+	);
+	const keyAdvice = region(
+		(/** @type {boolean} */ isAdmin) =>
+			isAdmin && muted("To keep a copy of the admin key, run ", code("nostr-gateway topic export-admin"), "."),
 	);
 	const sites = region((/** @type {Reply.SiteStatus[]} */ allowed) => allowedSites(allowed, overview.role, refresh));
 	const picture = region((/** @type {Parameters<typeof network>[0]} */ all) => all.length > 0 && network(all));
@@ -229,34 +251,41 @@ export function topic(context) {
 		isOperator ? "Deliveries" : "Deliveries of these neighbors, in all topics",
 		deliveries.element,
 	);
+	const notes = conversation(context, joined);
+	const administration = stack(
+		isOperator
+			? card("This topic", membership.element, actions.element, keyAdvice.element)
+			: signInNotice("invite others, moderate or leave"),
+		members ? people : connections,
+		room && clients,
+		moderators?.element,
+		card(
+			"In other clients",
+			p("A client with this URL reads and writes only this topic:"),
+			copyable(clientUrl(name), "topic URL"),
+			joined.private && sites.element,
+		),
+	);
+	const details = disclosure("Details", stack(members && connections, delivered));
+	const manage = manageButton(name, [administration, details]);
+
 	let neighbors = "";
 	return {
 		title: name,
+		controls: [state.element, manage],
 		content: [
-			state.element,
 			pause,
 			h(
 				"div",
-				{ class: joined.private ? "with-side private" : "with-side" },
-				card(joined.private ? "Private notes" : "Public notes", conversation(context, joined).element),
-				stack(
-					isOperator
-						? card("This topic", membership.element, actions.element)
-						: signInNotice("invite others, moderate or leave"),
-					members ? people : connections,
-					room && clients,
-					moderators?.element,
-					card(
-						"In other clients",
-						p("A client with this URL reads and writes only this topic:"),
-						copyable(clientUrl(name), "topic URL"),
-						joined.private && sites.element,
-					),
-				),
+				{ class: joined.private ? "with-side side-first private" : "with-side side-first" },
+				administration,
+				h("section", { class: "card", "aria-label": joined.private ? "Private notes" : "Public notes" }, notes.element),
 			),
-			members ? h("details", {}, h("summary", {}, "Connections"), stack(connections, delivered)) : delivered,
+			details,
 		],
-		async update({ status }) {
+		async update(latest) {
+			const { status } = latest;
+			notes.update(latest);
 			state.show(status?.topics.find((other) => other.name === name) ?? joined);
 			sites.show(status?.sites.filter((site) => site.topic === name && site.state === "allowed") ?? []);
 			/** @type {Pick<Reply.PeerList, "peers" | "former_peers"> & Partial<Reply.TopicDetails>} */
@@ -286,6 +315,7 @@ export function topic(context) {
 			const current = here.map((peer) => ({ ...peer, rtt_ms: 0 }));
 			deliveries.show([...current, ...former].filter((peer) => peer.delivered_events + peer.stored_events > 0));
 			agreement.show(reply.agreement?.summary ?? []);
+			keyAdvice.show(reply.private?.is_admin ?? false);
 			membership.show(reply.private ?? null);
 			actions.show({ isAdmin: reply.private?.is_admin ?? false, isAlone });
 			picture.show(here.map((peer) => ({ id: peer.id, name: peer.name, path: peer.path })));

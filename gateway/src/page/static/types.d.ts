@@ -53,7 +53,29 @@ interface Overview {
 	withdrawals?: number;
 	pictures?: boolean;
 	has_owner?: boolean;
+	has_outbox?: boolean;
+	default_topics?: string[];
+	/** Connections, without the page's own. */
+	clients?: number;
 	rooms?: { topic: string; id: string }[];
+	streams?: StreamSettings[];
+}
+interface StreamSettings {
+	name: string;
+	relays: string[];
+	topics: string[];
+	direction: Reply.Direction;
+	history: string | null;
+	/** Only with a session. */
+	filter: SimpleFilter | null;
+	is_timeline: boolean;
+	is_editable: boolean;
+}
+/** The conditions that the form of a bridge has. */
+interface SimpleFilter {
+	"#t"?: string[];
+	authors?: string[];
+	kinds?: number[];
 }
 /** The generated replies, with the parts that are free-form JSON in Rust, and those that the page gets shortened. */
 type Commands = With<
@@ -80,13 +102,8 @@ type Status = Reply.GatewayStatus;
 type Topic = Reply.TopicStatus;
 type Owner = Reply.OwnerStatus;
 type Stream = Reply.StreamReport;
-interface People {
-	hasOwner: boolean;
-	owners: Owner[];
-	authors: string[];
-	peers: Named[];
-}
 interface Schema {
+	title?: string;
 	type?: string | string[];
 	format?: string;
 	description?: string;
@@ -102,43 +119,78 @@ interface Series {
 	start: number;
 	counts: number[][];
 }
-interface Route {
+/** A part of the menu, or one of its tabs. It has either a view or tabs. */
+interface Section {
 	path: string;
 	name: string;
-	open: (context: Context) => View;
+	load?: (argument: string) => Promise<{ view: ViewFactory }>;
+	/** What a browser that is not signed in cannot do here. */
 	needsSession?: string;
+	tabs?: Section[];
+}
+interface Route {
+	section: Section;
+	tab?: Section;
+}
+interface MenuItem {
+	target: string;
+	name: Child;
+	isCurrent: boolean;
 }
 interface OpenView {
 	key: string;
 	path: string;
 	role: string;
+	title: string;
 	view: View;
 	closed: AbortController;
 }
 /** `until` includes its second, so a page names the notes of that second that newer pages have shown. */
 interface Page {
 	until?: number;
-	skipped: Set<string>;
+	skipped: string[];
+}
+/** What a list of notes has shown, and which note was where on the screen. */
+interface ReadingPlace {
+	pages: Page[];
+	search: string;
+	hasOlder: boolean;
+	ids: string[];
+	anchor?: { id: string; top: number };
 }
 interface FeedOptions {
 	filters?: () => object[];
+	searchFilters?: () => object[];
+	/** Among equal matches, the relay's order stays. */
+	compareMatches?: (a: NostrEvent, b: NostrEvent) => number;
 	item?: DrawEvent;
 	hasSearch?: boolean;
+	/** The newest note is the last, in a panel that scrolls. */
+	isChat?: boolean;
 	showsNewest?: (notes: NostrEvent[]) => void;
-	isMuted?: (event: NostrEvent) => boolean;
+	isLeftOut?: (event: NostrEvent) => boolean;
+}
+/** What only the timeline has. */
+interface TimelineOptions extends FeedOptions {
+	/** Whether the user's replies belong in the list. */
+	showsReplies: boolean;
+	isMuted: (event: NostrEvent) => boolean;
+}
+interface NoteList {
+	element: HTMLElement;
+	applyFilters: () => void;
+	update: (overview: Overview) => void;
 }
 interface Mutes {
 	people: Set<string>;
 	isMuted: (event: NostrEvent) => boolean;
 }
-/** What only the timeline has. */
-interface TimelineOptions {
-	filters: () => object[];
-	isMuted: (event: NostrEvent) => boolean;
-}
 interface NoteParts {
 	above?: Child;
 	below?: Child;
+	/** What a content warning folds together with the text. */
+	attached?: () => Child;
+	hasAuthorLink?: boolean;
 	openNote?: OpenNote;
 	isPrivate?: boolean;
 	/** The content of a repost is not shown. */
@@ -174,11 +226,6 @@ interface Brought {
 	error?: string;
 	counts?: { added: number; known: number; refused: number };
 }
-/** What only a session may know. */
-interface Personal {
-	held: number;
-	owners: Owner[];
-}
 interface Listener {
 	event: (event: NostrEvent) => void;
 	stored?: () => void;
@@ -202,10 +249,13 @@ interface Place {
 	room?: string;
 	isMuted?: (event: NostrEvent) => boolean;
 	countReactions?: ShowCount;
+	overview?: Overview;
+	deleted?: (deletion: NostrEvent) => void;
 }
 
 interface Conversation extends Place {
 	events: TopicEvents;
+	replied: (reply: NostrEvent) => void;
 }
 
 /** The events of one topic by id, with the selections that have each. */
@@ -244,7 +294,10 @@ interface Context {
 	refresh(): Promise<void>;
 }
 interface View {
-	title: string;
+	/** Without one, it has the name of its section. */
+	title?: string;
+	/** What stands beside the title. */
+	controls?: Child;
 	content: Child;
 	/** Called at once, and then every few seconds while the page is visible. */
 	update?(overview: Overview): void | Promise<void>;
@@ -259,6 +312,7 @@ interface ThreadPosition {
 interface Composer {
 	element: HTMLElement;
 	follow: (newest?: NostrEvent) => void;
+	update: () => void;
 }
 interface Destination {
 	kind: number;
@@ -281,10 +335,6 @@ interface ShownTopic {
 	name?: string;
 	private: boolean;
 }
-interface NoteList {
-	element: HTMLElement;
-	read: () => void;
-}
 interface SharedEvents {
 	events: TopicEvents;
 	users: number;
@@ -293,11 +343,6 @@ interface SharedEvents {
 interface Decoded {
 	isKey: boolean;
 	hex: string;
-}
-interface MenuItem {
-	path: string;
-	name: string;
-	isCurrent: boolean;
 }
 interface ViewAddress {
 	path: string;
@@ -317,11 +362,7 @@ interface Profile {
 	picture?: string;
 }
 type PhoneCommand = (name: `phone_${"on" | "off" | "status"}`, fields?: object) => Promise<void>;
-interface PhoneSection {
-	content: Child;
-	update: Refresh;
-}
-type PluginWithCalls = Reply.PluginSummary & { calls: Record<string, number> };
+type PluginWithCalls = Reply.PluginSummary & { calls: Record<string, number>; isShipped: boolean };
 interface Subscription {
 	filters: object[];
 	listener: Listener;
@@ -334,17 +375,9 @@ interface SchemaFields {
 	elements: HTMLElement[];
 	changes: () => Values;
 }
-interface TopicOffer {
-	element: HTMLElement;
-	offer: (topics: string[]) => void;
-}
 interface SavedIds {
 	has: (id: string) => boolean;
 	add: (ids: string[]) => void;
-}
-interface StatusCard {
-	element: HTMLElement;
-	show: (status: Status) => void;
 }
 type Deliverer = Reply.FormerNeighbor & { name?: string; isFormer?: boolean };
 interface UnreadCounter {
@@ -365,10 +398,6 @@ interface ShownProblems {
 interface ShownSites {
 	sites: Reply.SiteStatus[];
 	role: Role;
-}
-interface ShownStreams {
-	all: Stream[];
-	problems: Reply.Problem[];
 }
 interface ReportTarget {
 	id: string;
@@ -409,3 +438,88 @@ type CreateElement = <K extends keyof HTMLElementTagNameMap>(
 ) => HTMLElementTagNameMap[K];
 type DrawEvent = (event: NostrEvent) => HTMLElement;
 type FilterFor = (ids: string[]) => object;
+interface Region<Data> {
+	element: HTMLElement;
+	show: (data: Data) => void;
+}
+interface StatusCard {
+	element: HTMLElement;
+	update: (overview: Overview) => void;
+}
+
+/** One answer to the first run's question. */
+interface Purpose {
+	title: string;
+	effect: string;
+	verb: string;
+	needsKey?: boolean;
+	fields: HTMLFieldSetElement;
+	run: (values: Strings, steps: SetupSteps) => Promise<void>;
+}
+/** What all answers share. The first two do nothing unless the user has asked for it. */
+interface SetupSteps {
+	addOwner: () => Promise<unknown>;
+	/** Leaves the default topics. It comes before a bridge is added, which would keep its topic among them. */
+	leave: () => Promise<unknown>;
+	/** Goes to the view at this address. */
+	finish: (target: string) => Promise<void>;
+}
+type Entered = (joined: Reply.Joined) => Promise<void>;
+interface ClientRecipe {
+	name: string;
+	is_on_phone: boolean;
+	is_tested: boolean;
+	steps: string[];
+}
+
+/** What the overview draws. */
+interface Flows {
+	sources: Branch[];
+	gateway: Box;
+	topics: Branch[];
+}
+interface Branch {
+	box: Box;
+	flow: Flow;
+	beyond?: Branch;
+}
+interface Box {
+	name: string;
+	/** The view that has more about it. */
+	target?: string;
+	detail: string;
+	isPrivate?: boolean;
+	problems: Reply.Problem[];
+}
+/** As seen from the gateway. */
+interface Flow {
+	isInward: boolean;
+	isOutward: boolean;
+	isIdle: boolean;
+	label: string;
+}
+
+interface BridgeFields {
+	elements: Child;
+	/** Returns the fields of `upstream_add`. */
+	read: (values: Strings) => object;
+}
+interface ShownBridge {
+	bridge: StreamSettings;
+	report: Stream;
+	problems: Reply.Problem[];
+}
+interface GeneralSettings {
+	outbox: boolean;
+	topics: string[];
+	pictures: boolean;
+	autostart: Reply.AutostartState;
+}
+interface ShownWriters extends BanList {
+	rule: string;
+}
+/** The fate of a note in a few words. */
+interface Summary {
+	text: string;
+	tone: string;
+}

@@ -1,7 +1,7 @@
 // Counts unread notes. It compares ids, because the notes of a member that was offline arrive with old dates.
-import { NOTE_KINDS } from "./compose.js";
 import { fill, h } from "./dom.js";
 import { eventsOf } from "./events.js";
+import { NOTE_KINDS } from "./kinds.js";
 import { load, savedIds } from "./storage.js";
 import { badge } from "./widgets.js";
 

@@ -55,6 +55,15 @@ export const link = (target, text) => h("a", { href: `#/${target}` }, text);
 /** @type {(name: string) => HTMLElement} */
 export const topicLink = (name) => link(`topics/${encodeURIComponent(name)}`, bdi(name));
 
+/** @type {(summary: Child, ...children: Child[]) => HTMLDetailsElement} */
+export const disclosure = (summary, ...children) => h("details", {}, h("summary", {}, summary), children);
+
+/** @type {(item: MenuItem) => HTMLElement} */
+export const menuLink = ({ target, name, isCurrent }) =>
+	h("a", { href: `#/${target}`, "aria-current": isCurrent && "page" }, name);
+/** @type {(label: string, items: MenuItem[]) => HTMLElement} */
+export const tabs = (label, items) => h("nav", { class: "tabs", "aria-label": label }, items.map(menuLink));
+
 /** @type {(prefix: "npub" | "note", hex: string) => HTMLElement} */
 export function identifier(prefix, hex) {
 	const text = bech32(prefix, hex);
@@ -144,11 +153,17 @@ export const keyField = (label, isLabelUnseen) =>
 export const checkbox = (label, name, attributes = {}) =>
 	h("label", { class: "check" }, h("input", { type: "checkbox", name, ...attributes }), h("span", {}, label));
 
-/** @type {(options: string[][]) => Child} */
-export const choices = (options) => options.map(([value, text]) => h("option", { value }, text));
+/** @type {(name: string, value: string, title: string, effect: string, checked?: boolean) => HTMLElement} */
+export const radio = (name, value, title, effect, checked) =>
+	checkbox([h("strong", {}, title), aside(effect)], name, { type: "radio", value, checked, required: true });
 
-/** @type {(label: string, name: string, options: string[][]) => HTMLElement} */
-export const select = (label, name, options) => h("label", {}, label, h("select", { name }, choices(options)));
+/** @type {(options: string[][], chosen?: string) => Child} */
+export const choices = (options, chosen) =>
+	options.map(([value, text]) => h("option", { value, selected: value === chosen }, text));
+
+/** @type {(label: string, name: string, options: string[][], chosen?: string) => HTMLElement} */
+export const select = (label, name, options, chosen) =>
+	h("label", {}, label, h("select", { name }, choices(options, chosen)));
 
 /**
  * A form that shows errors below its fields.
@@ -171,6 +186,13 @@ export function form(fields, verb, action, style = "primary") {
 			(message) => fill(error, message),
 		);
 	};
+	return element;
+}
+
+/** @type {typeof form} The same with its fields below each other. */
+export function tallForm(fields, verb, action, style) {
+	const element = form(fields, verb, action, style);
+	element.children[0].className = "stack";
 	return element;
 }
 
@@ -210,19 +232,21 @@ export function dialog(title, content, dismiss = "Close") {
 	return element;
 }
 
+/** What the action of a `confirm` returns if it has opened a further step. */
+export const STAY_OPEN = Symbol();
+
 /**
  * Asks before an action. The dialog stays open if the action fails.
- * @type {(title: string, text: Child, verb: string, action: (values: Strings) => unknown, fields?: Child[], dismiss?: string) => void}
+ * @type {(title: string, text: Child, verb: string, action: (values: Strings) => unknown, fields?: Child[], dismiss?: string) => HTMLDialogElement}
  */
 export function confirm(title, text, verb, action, fields = [], dismiss = "Cancel") {
-	const confirmed = form(fields, verb, async (values) => {
-		await action(values);
-		element.close();
+	const confirmed = tallForm(fields, verb, async (values) => {
+		if ((await action(values)) !== STAY_OPEN) element.close();
 	});
-	const element = dialog(title, [h("div", {}, text), confirmed], dismiss);
+	const element = dialog(title, [text && h("div", { class: "explanation" }, text), confirmed], dismiss);
+
 	// The error goes between the fields and the buttons, where it is in view.
-	const [inputs, submit] = [confirmed.children[0], confirmed.children[0].lastElementChild];
-	confirmed.append(row(submit, element.querySelector(".dismiss")));
-	inputs.className = "stack";
+	confirmed.append(row(confirmed.children[0].lastElementChild, element.querySelector(".dismiss")));
 	confirmed.querySelector(/** @type {"input"} */ ("input, select, textarea, button"))?.focus();
+	return element;
 }

@@ -37,8 +37,11 @@ const INCOMING: &str = ".restore";
 /// The files that belong to one database.
 const OF_DATABASE: [&str; 5] =
     [DATABASE, "gateway.db-wal", "gateway.db-shm", "gateway.db-journal", "import.json"];
+/// The sessions of the web page. No backup contains them, so a restore signs all browsers out.
+pub const SESSIONS: &str = "page-sessions";
 /// Other files that a restored data directory has only if the backup contains them.
-const OF_BACKUP: [&str; 5] = ["secrets.age", "keyring.json", "grants.toml", "plugins", FOLDER];
+const OF_BACKUP: [&str; 6] =
+    ["secrets.age", "keyring.json", "grants.toml", "plugins", FOLDER, SESSIONS];
 /// Deleted, because it can be rebuilt.
 const INDEX: &str = "search.db";
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use nostr_gateway_pipeline::{Seq, StoreError};
-use nostr_gateway_protocol::{Event, kinds};
+use nostr_gateway_protocol::{Event, EventId, kinds};
 use rusqlite::{ToSql, params};
 
 use crate::{
@@ -44,6 +44,12 @@ impl Store {
             connection.execute(sql, [MAX_EVENTS])
         });
         saved.await.map(drop)
+    }
+
+    /// Whether the outbox has offered an event to any relay, which may have stored it without an answer.
+    pub async fn has_relay_copies(&self, id: EventId) -> Result<bool, StoreError> {
+        let found = self.select("SELECT 1 FROM relay_copies WHERE id = ?1", [id.0], |_| Ok(()));
+        Ok(!found.await?.is_empty())
     }
 
     /// The relays that may have an event which this one deletes or replaces.

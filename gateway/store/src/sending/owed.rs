@@ -290,6 +290,13 @@ impl Store {
         .await
     }
 
+    /// Whether a topic is known to have had another member at any time.
+    pub async fn has_had_members(&self, topic: &TopicName) -> Result<bool, StoreError> {
+        let sql = "SELECT 1 FROM topics WHERE name = ?1 AND confirmed NOT NULL \
+                   UNION ALL SELECT 1 FROM peers WHERE topic = ?1 LIMIT 1";
+        Ok(!self.select(sql, [topic.to_string()], |_| Ok(())).await?.is_empty())
+    }
+
     /// The topics that owe this event to their other members.
     pub async fn topics_owing(&self, id: EventId) -> Result<Vec<String>, StoreError> {
         self.query(move |connection| match event_rows::row_of(connection, &id)? {

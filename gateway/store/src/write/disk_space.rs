@@ -49,6 +49,16 @@ pub(crate) fn spare(folder: &Path) -> u64 {
     free.saturating_sub(2 * reserve_of(total))
 }
 
+/// Bytes that a backup may use in a folder. It leaves twice the space at which peers are stopped.
+pub fn space_for_backup(folder: &Path) -> u64 {
+    let (total, free) = space(folder);
+    free.saturating_sub(2 * peer_margin_of(total))
+}
+
+fn peer_margin_of(total: u64) -> u64 {
+    (total / PEER_MARGIN_SHARE).clamp(4 * reserve_of(total), MAX_PEER_MARGIN)
+}
+
 /// Size of the file system of a folder, in bytes.
 pub(crate) fn disk_size(folder: &Path) -> u64 {
     space(folder).0
@@ -57,7 +67,7 @@ pub(crate) fn disk_size(folder: &Path) -> u64 {
 /// Measures the free space, and stops peers or lets them go on. Returns the bytes until the next of them stop.
 pub(crate) fn update_pressure(folder: &Path, budgets: &Budgets) -> u64 {
     let (total, free) = space(folder);
-    let margin = (total / PEER_MARGIN_SHARE).clamp(4 * reserve_of(total), MAX_PEER_MARGIN);
+    let margin = peer_margin_of(total);
     let before = budgets.disk_pressure();
     // A level ends a little later than it begins, so that it does not flap.
     let is_below = |level, limit: u64| free < limit + if before >= level { margin / 8 } else { 0 };

@@ -2,9 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::may_read_database;
 use crate::{
-    cli::retention,
     clock::unix_now,
     commands::{
         format::{joined, size},
@@ -21,7 +19,18 @@ use crate::{
 const RETENTION_KEYS: [&str; 4] =
     ["storage.max_bytes", "storage.search", "relay.owners", "access.pubkeys"];
 
-pub(super) fn of_change(key: &str, before: &Config, after: &Loaded) -> Preview {
+/// Whether the database may be opened for a preview.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Database {
+    Readable,
+    /// It is closed and belongs to the service, which could not use the files that root would create beside it.
+    Foreign,
+}
+
+pub(super) fn of_change(key: &str, before: &Config, after: &Loaded, database: Database) -> Preview {
+    let forecast = |loaded: &Loaded| {
+        (database == Database::Readable).then(|| super::forecast(loaded, unix_now()).ok()).flatten()
+    };
     let value_in =
         |config: &Config| key.split('.').fold(json!(config), |tree, name| tree[name].clone());
     let old = value_in(before);
@@ -37,11 +46,12 @@ pub(super) fn of_change(key: &str, before: &Config, after: &Loaded) -> Preview {
     if old != new {
         preview.notes.extend(dropped_entries(&old, &new, form));
         if ["topics.join", "topics.default"].contains(&key) {
-            preview.notes.extend(new_audiences(before, &after.config, &private_topics(after)));
+            let private = private_topics(after, database);
+            preview.notes.extend(new_audiences(before, &after.config, &private));
         }
         preview.notes.extend(effect_of(key, before, &after.config));
         preview.notes.extend(meaning_of(key));
-        preview.notes.extend(over_budget(key, new.as_u64(), after));
+        preview.notes.extend(over_budget(key, new.as_u64(), || forecast(after)));
     }
     if RETENTION_KEYS.contains(&key) {
         preview.events =
@@ -55,6 +65,14 @@ pub(super) fn of_change(key: &str, before: &Config, after: &Loaded) -> Preview {
         && let Some(without_change) = forecast(&Loaded { config: before.clone(), ..after.clone() })
     {
         events.of_owners = events.count.saturating_sub(removed(&without_change).count);
+    }
+
+    if database == Database::Foreign
+        && (RETENTION_KEYS.contains(&key) || key.starts_with("budget."))
+    {
+        let how =
+            "to see what limits remove: sudo -u nostr-gateway nostr-gateway retention --dry-run";
+        preview.notes.push(how.to_owned());
     }
 
     preview.action = match (form, new.as_u64()) {
@@ -85,8 +103,8 @@ fn dropped_entries(old: &Value, new: &Value, form: Option<&Form>) -> Option<Stri
 }
 
 /// Those that commands have created or joined.
-fn private_topics(Loaded { data_dir, .. }: &Loaded) -> Vec<TopicName> {
-    if !may_read_database(data_dir) {
+fn private_topics(Loaded { data_dir, .. }: &Loaded, database: Database) -> Vec<TopicName> {
+    if database == Database::Foreign {
         return Vec::new();
     }
     store::private_topic_names(data_dir).unwrap_or_default()
@@ -140,6 +158,11 @@ fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
         "storage.max_refusals" if after.storage.max_refusals < before.storage.max_refusals => {
             "the next start deletes the recorded refusals beyond that"
         }
+        "storage.daily_backups"
+            if (1..before.storage.daily_backups).contains(&after.storage.daily_backups) =>
+        {
+            "after the next daily backup, the oldest ones beyond that number are deleted"
+        }
         "files.others_bytes" if after.files.others_bytes < before.files.others_bytes => {
             "the next start evicts the files of other members beyond that; 0 keeps none"
         }
@@ -148,7 +171,11 @@ fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
     Some(text.to_owned())
 }
 
-fn over_budget(key: &str, max_bytes: Option<u64>, after: &Loaded) -> Option<String> {
+fn over_budget(
+    key: &str,
+    max_bytes: Option<u64>,
+    forecast: impl FnOnce() -> Option<RetentionForecast>,
+) -> Option<String> {
     let (pool, what) = match key {
         "budget.strangers_bytes" => (Pool::Strangers, "events of strangers"),
         "budget.known_bytes" => (Pool::Known, "events of known authors"),
@@ -158,7 +185,7 @@ fn over_budget(key: &str, max_bytes: Option<u64>, after: &Loaded) -> Option<Stri
     };
     let max_bytes = max_bytes.filter(|max| *max > 0)?;
 
-    let mut accounts = forecast(after)?.accounts;
+    let mut accounts = forecast()?.accounts;
     accounts.retain(|used| used.account.pool == pool);
     let events: u64 = accounts.iter().map(|used| used.events).sum();
     let bytes: u64 = accounts.iter().map(|used| used.bytes).sum();
@@ -169,16 +196,6 @@ fn over_budget(key: &str, max_bytes: Option<u64>, after: &Loaded) -> Option<Stri
         "the next start evicts about {evicted} of {events} {what}, which now take {}",
         size(bytes)
     ))
-}
-
-fn forecast(loaded: &Loaded) -> Option<RetentionForecast> {
-    if !may_read_database(&loaded.data_dir) {
-        eprintln!(
-            "to see what limits remove: sudo -u nostr-gateway nostr-gateway retention --dry-run"
-        );
-        return None;
-    }
-    retention::forecast(loaded, unix_now()).ok()
 }
 
 /// Limits never remove the events of owners.

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-const UNIT: &str = include_str!("../../../../config/packaging/systemd/user/nostr-gateway.service");
-const AGENT: &str = include_str!("../../../../config/packaging/launchd/local.nostr-gateway.plist");
+const UNIT: &str = include_str!("../../../config/packaging/systemd/user/nostr-gateway.service");
+const AGENT: &str = include_str!("../../../config/packaging/launchd/local.nostr-gateway.plist");
 const AGENT_LABEL: &str = "local.nostr-gateway";
 const AGENT_ARGUMENTS: &str =
     "    <string>/usr/local/bin/nostr-gateway</string>\n    <string>run</string>\n  </array>\n";

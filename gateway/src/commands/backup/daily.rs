@@ -1,0 +1,220 @@
+//! Writes a backup each day, and deletes the oldest of these (`storage.daily_backups`).
+//!
+//! The files are the whole state: a backup is due while the folder has none with today's date, in UTC.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::{sync::watch, time::timeout};
+
+use super::{Backup, Written, create_folder};
+use crate::{
+    audit::Actor,
+    clock::unix_now,
+    commands::{AnyCommand, CommandError, Gateway, format::size},
+    config::Config,
+    pipeline::{
+        StoreError,
+        problems::{self, Problem, ProblemCode, ProblemSource},
+    },
+    protocol::input::date_text,
+    store::backup::space_for_backup,
+    tasks,
+};
+
+/// Timers stand still while a laptop sleeps, so the date is checked often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// An attempt that fails may have copied the whole database.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The name of a daily backup, with a zero for each digit of the date.
+const NAME_PATTERN: &str = "daily-0000-00-00.backup";
+
+#[derive(Default)]
+pub struct DailyBackups {
+    /// What went wrong with the last one.
+    fault: Mutex<Option<String>>,
+}
+
+/// Why a day has no good backup.
+enum Fault {
+    NoSpace { needed: u64, available: u64 },
+    Failed(CommandError),
+}
+
+impl<E: Into<CommandError>> From<E> for Fault {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl DailyBackups {
+    /// Runs until it is dropped, which also cancels a backup in flight.
+    pub async fn run(
+        self: Arc<Self>,
+        gateway: Arc<Gateway>,
+        mut config: watch::Receiver<Arc<Config>>,
+    ) {
+        loop {
+            let max_files = config.borrow_and_update().storage.daily_backups;
+            let delay = self.check(&gateway, max_files).await;
+            if let Ok(Err(_)) = timeout(delay, config.changed()).await {
+                return;
+            }
+        }
+    }
+
+    /// Writes today's backup if it is due. Returns the time until the next check.
+    async fn check(&self, gateway: &Arc<Gateway>, max_files: u64) -> Duration {
+        if max_files == 0 {
+            *self.fault.lock() = None;
+            return RETRY_INTERVAL;
+        }
+
+        let (fault, delay) = match back_up(gateway, max_files).await {
+            // What was wrong with today's backup still is.
+            Ok(false) => return CHECK_INTERVAL,
+            Ok(true) => (None, CHECK_INTERVAL),
+            Err(Fault::NoSpace { needed, available }) => {
+                let (needed, available) = (size(needed), size(available));
+                let why = format!(
+                    "it was skipped: it needs {needed}, and the disk can spare {available}"
+                );
+                (Some(why), CHECK_INTERVAL)
+            }
+            Err(Fault::Failed(error)) => (Some(error.error), RETRY_INTERVAL),
+        };
+        *self.fault.lock() = fault;
+        delay
+    }
+}
+
+/// Returns whether a backup was due.
+async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> {
+    let folder = create_folder(&gateway.data_dir).await?;
+    let name = name_at(unix_now());
+    let file = folder.join(&name);
+    if tokio::fs::try_exists(&file).await? {
+        return Ok(false);
+    }
+
+    let files = gateway.running()?.files.usage().await;
+    let needed = gateway.store.bytes() + files.upload_bytes + files.fetched_bytes;
+    let available = space_for_backup(&folder);
+    if needed > available {
+        return Err(Fault::NoSpace { needed, available });
+    }
+
+    // The command verifies the file before that gets its name. What it lacks may be in the earlier ones.
+    let written = write(gateway, file).await?;
+    if let Some(flaw) = flaw_of(&written) {
+        let why = format!("it is incomplete, so the earlier ones are kept: {flaw}");
+        return Err(CommandError::failed(why).into());
+    }
+
+    tracing::info!(file = written.file, "wrote the daily backup");
+    let pruned = tasks::blocking(move || prune(&folder, &name, max_files)).await?;
+    pruned.map_err(|error| CommandError::failed(format!("cannot delete an old one: {error}")))?;
+    Ok(true)
+}
+
+async fn write(gateway: &Arc<Gateway>, file: PathBuf) -> Result<Written, CommandError> {
+    let backup = Box::new(Backup { file, with_key: false, sources: Default::default() });
+    let done = backup.execute(gateway.clone(), Actor::Schedule).await.finish(drop).await?;
+    serde_json::from_value(done).map_err(CommandError::failed)
+}
+
+fn flaw_of(written: &Written) -> Option<String> {
+    if let Some(fault) = &written.secrets_fault {
+        return Some(format!("its secrets cannot be opened: {fault}"));
+    }
+    written.damaged_files.first().map(|name| format!("files/{name} is damaged"))
+}
+
+fn name_at(unix_seconds: u64) -> String {
+    let time = date_text(unix_seconds);
+    format!("daily-{}.backup", time.split(' ').next().unwrap_or_default())
+}
+
+fn is_daily(name: &str) -> bool {
+    let fits = |(found, wanted): (u8, u8)| match wanted {
+        b'0' => found.is_ascii_digit(),
+        _ => found == wanted,
+    };
+    name.len() == NAME_PATTERN.len() && name.bytes().zip(NAME_PATTERN.bytes()).all(fits)
+}
+
+/// The names of the daily backups in a folder, newest first. Blocks.
+///
+/// # Errors
+/// When the folder cannot be read.
+pub fn daily_files(folder: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_daily(&name) && entry.file_type()?.is_file() {
+            names.push(name);
+        }
+    }
+    names.sort_by(|a, b| b.cmp(a));
+    Ok(names)
+}
+
+/// Keeps so many daily backups up to today's. Later dates show a wrong clock, then or now, so such files are
+/// neither counted nor deleted. Blocks.
+fn prune(folder: &Path, today: &str, max_files: u64) -> io::Result<()> {
+    let until_today = daily_files(folder)?.into_iter().filter(|name| name.as_str() <= today);
+    let mut excess = until_today.skip(usize::try_from(max_files).unwrap_or(usize::MAX));
+    excess.try_for_each(|name| fs::remove_file(folder.join(name)))
+}
+
+impl ProblemSource for DailyBackups {
+    fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
+        let problem = |fault: String| {
+            let effect = format!("today has no good daily backup; {fault}");
+            Problem::new(ProblemCode::BackupFailed, "", effect).remedy(
+                "put that right, and the gateway tries again; or back up to another disk",
+                "backup FILE",
+            )
+        };
+        problems::known(Vec::from_iter(self.fault.lock().clone().map(problem)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_daily_backups_before_the_newest_ones_are_pruned() {
+        let today = name_at(1_800_000_000);
+        let cases = [
+            (today.as_str(), true),
+            ("daily-2027-01-14.backup", true),
+            ("daily-2027-01-02.backup", false),
+            ("daily-2025-12-31.backup", false),
+            ("daily-2031-01-01.backup", true),
+            ("gateway-1700000000.backup", true),
+            ("daily-2020-01-01.backup.keep", true),
+            ("daily-2020-01-01 copy.backup", true),
+            ("daily-last-go-od.backup", true),
+        ];
+        let folder = tempfile::tempdir().unwrap();
+        for (name, _) in cases {
+            fs::write(folder.path().join(name), "").unwrap();
+        }
+        fs::create_dir(folder.path().join("daily-2020-02-02.backup")).unwrap();
+
+        prune(folder.path(), &today, 2).unwrap();
+        assert_eq!(today, "daily-2027-01-15.backup");
+        for (name, stays) in cases {
+            assert_eq!(folder.path().join(name).exists(), stays, "{name}");
+        }
+    }
+}

@@ -53,7 +53,7 @@ const MODERATOR: &str = "npub1nzwqkakt2cuhrlwfhme3asrvx4s0xfyadm57tkpu2a39t9hqta
 /// Timeout for the program of one library.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Libraries that run at once. Eight of them start a browser and several gateways. All together overload two cores,
+/// Libraries that run at once. Many of them start a browser and several gateways. All together overload two cores,
 /// so that a page needs longer to load than its timeout.
 static RUNNING: Semaphore = Semaphore::const_new(4);
 
@@ -157,6 +157,7 @@ const LIBRARIES: &[Library] = &[
             "phone",
             "keyboard",
             "foreign page",
+            "old links",
             "hundred topics",
             "layout",
             "stop",
@@ -172,6 +173,50 @@ const LIBRARIES: &[Library] = &[
             "private notes",
             "offline",
             "off and many follows",
+        ]],
+        configure: identity,
+    },
+    Library {
+        name: "page-first-run",
+        program: Program::Node("page-first-run.mjs"),
+        required: &[&[
+            "a timeline, by keyboard",
+            "a room",
+            "leaving the topic that a bridge uses",
+            "a bridge of one hashtag",
+            "the card and the drawing",
+            "editing, with a preview",
+            "what waits, and removal",
+        ]],
+        configure: identity,
+    },
+    Library {
+        name: "page-settings",
+        program: Program::Node("page-settings.mjs"),
+        required: &[&[
+            "a note that is only here",
+            "a deletion",
+            "a private note",
+            "the outbox",
+            "pictures, by a click",
+            "the name, and a writer",
+            "start at login",
+            "the disk limit",
+            "daily backups",
+            "without an extension",
+        ]],
+        configure: identity,
+    },
+    Library {
+        name: "page-reading",
+        program: Program::Node("page-reading.mjs"),
+        required: &[&[
+            "new notes wait behind a count",
+            "back keeps the place",
+            "mentions, and one person",
+            "warnings and other kinds",
+            "hashtags",
+            "a room",
         ]],
         configure: identity,
     },
@@ -226,7 +271,6 @@ const LIBRARIES: &[Library] = &[
             "report as a moderator",
             "plugin forms",
             "plugin shadow mode, log and rollback",
-            "stream forms",
             "numbers agree",
         ]],
         configure: identity,

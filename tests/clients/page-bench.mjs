@@ -50,7 +50,7 @@ async function used() {
 }
 const page = await tab(await browser.newContext(), await gateway.run("open", "--print"));
 await sees(page, "Sign out");
-for (const view of ["start", "overview", "topics/global", "activity", "refused", "closed"]) {
+for (const view of ["start", "overview", "topics/global", "bridges", "moderation/refused", "closed"]) {
     await page.goto(view === "closed" ? "about:blank" : `${gateway.page}#/${view}`);
     await sleep(5000);
     const before = await used();

@@ -58,11 +58,11 @@ await check("drafts and delivery", async () => {
     await ada.getByLabel("Your note").fill("Who is coming on Sunday?");
     await open(ada, "global");
     assert.equal(await ada.getByLabel("Your note").inputValue(), "");
-    assert.equal(await ada.getByText("Attach a picture").count(), 0);
+    assert.equal(await ada.getByRole("button", { name: "Attach" }).count(), 0);
     await ada.reload();
     await open(ada, "family");
     await press(ada, "Post");
-    await sees(note(ada, "Sunday"), "no member online");
+    await sees(note(ada, "Sunday"), "Only here: no member online");
     for (const [index, name] of [[1, "Bob"], [2, "Cy"]]) {
         await gateways[index].run("topic", "join", await invite(ada, name));
         await press(ada, "Close");

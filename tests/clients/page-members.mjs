@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { npubEncode } from "nostr-tools/nip19";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
-import { Gateway, assertLayout, browser, checker, go, invite, note, press, sees, tab } from "./page-setup.mjs";
+import { Gateway, assertLayout, browser, checker, go, invite, manage, note, press, sees, tab } from "./page-setup.mjs";
 
 const gateways = await Promise.all(["ada", "bob", "cy"].map((name) => new Gateway(name, `relay.phone_listen = "127.0.0.1:0"`).start()));
 const open = async (gateway) => tab(await browser.newContext(), await gateway.run("open", "--print"), generateSecretKey());
@@ -32,6 +32,7 @@ await checker(ada)("members and guests", async () => {
     await cy.getByLabel("Name on this gateway").fill("in-laws");
     await press(cy.getByRole("dialog"), "Join");
     await cy.getByRole("heading", { name: "in-laws" }).waitFor();
+    await Promise.all([bob, cy].map(manage));
 
     await ada.getByLabel("Guest's public key").fill(npubEncode(getPublicKey(generateSecretKey())));
     await press(ada, "Add guest");
@@ -59,6 +60,7 @@ await checker(ada)("mailbox", async () => {
     const relay = await new Gateway("relay").start();
     await gateways[1].start();
     await gateways[1].run("topic", "mailbox", "family", relay.url);
+    await sees(ada, "Other members have a mailbox");
     await press(ada, "Turn on: the mailbox");
     await sees(dialog, /They learn IP addresses.*who exchanges mail with whom/);
     await sees(dialog, /steals the identity/);

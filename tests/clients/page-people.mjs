@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { neventEncode, nprofileEncode, npubEncode } from "nostr-tools/nip19";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
 import { now, refusal, url as otherRelay } from "./harness.mjs";
-import { Gateway, assertLayout, browser, checker, go, invite, note, press, publishAt, sees, stored, tab } from "./page-setup.mjs";
+import { Gateway, assertLayout, browser, checker, go, invite, manage, note, press, publishAt, sees, stored, tab } from "./page-setup.mjs";
 
 const [ada, bob, eve, spammer] = Array.from({ length: 4 }, generateSecretKey);
 const npub = (key) => npubEncode(getPublicKey(key));
@@ -37,6 +37,7 @@ async function moderate(text, choice, isPublished = false) {
 await check("bring", async () => {
     await publishAt(otherRelay, ada, { kind: 0, content: `{"name":"Ada"}` });
     await page.getByRole("heading", { name: "Get started" }).waitFor();
+    await go(page, "Settings", "Owners and writers");
     await press(page, "Ask my browser extension");
     await dialog.getByLabel("Relays that you use").fill(otherRelay);
     await press(dialog, "Bring them");
@@ -59,6 +60,7 @@ await check("private conversation", async () => {
     await press(friend, "Join");
     await friend.getByRole("dialog").getByTitle(npub(ada)).waitFor();
     await press(friend, "Choose them");
+    await manage(friend);
     await sees(friend, "2 members");
 
     await page.getByLabel("Post as").selectOption("Note");
@@ -197,14 +199,14 @@ await check("report as a moderator", async () => {
 });
 
 await check("plugin forms", async () => {
-    await go(page, "Plugins");
+    await go(page, "Moderation", "Plugins");
     await press(page, "Settings: blocklist");
     await assertLayout(page, "settings");
-    await dialog.getByLabel(/^authors/).fill("nobody");
+    await dialog.getByLabel(/^Authors/).fill("nobody");
     await press(dialog, "Save");
     await dialog.getByRole("alert").getByText("authors").waitFor();
-    await dialog.getByLabel(/^authors/).fill(npub(spammer));
-    await dialog.getByLabel(/^words/).fill("casino\nfree money");
+    await dialog.getByLabel(/^Authors/).fill(npub(spammer));
+    await dialog.getByLabel(/^Words/).fill("casino\nfree money");
     await press(dialog, "Save");
     await sees(page, "Saved the settings of blocklist");
     await refusal(first.publish(eve, { content: "Free money" }));
@@ -213,7 +215,7 @@ await check("plugin forms", async () => {
     await press(page, "Install: rate-limit");
     await press(dialog, "Install");
     await press(page, "Settings: rate-limit");
-    await dialog.getByRole("group", { name: "per_author" }).getByLabel("burst").fill("7");
+    await dialog.getByRole("group", { name: "Per author" }).getByLabel("burst").fill("7");
     await press(dialog, "Save");
     await sees(page, "Saved the settings of rate-limit");
     assert.match(await first.run("plugin", "config", "rate-limit"), /burst"? ?[=:] ?7\b/);
@@ -228,12 +230,12 @@ await check("plugin shadow mode, log and rollback", async () => {
     await first.run("plugin", "add", "blocklist", "--replace");
     await press(page, "Roll back: blocklist");
     await sees(page, "blocklist is now at version");
-    await press(page, "Options: blocklist");
-    await dialog.getByLabel(/^shadow/).selectOption({ label: "yes" });
+    await press(page, "Settings: blocklist");
+    await dialog.getByLabel("Shadow mode").check();
     const saved = page.waitForRequest((request) => request.postData()?.includes(`"plugin_set"`));
     await press(dialog, "Save");
     assert.deepEqual((await saved).postDataJSON().set, { shadow: true });
-    await sees(page, "Saved the options of blocklist");
+    await sees(page, "Saved the settings of blocklist");
     await first.publish(eve, { content: "<b>casino</b>" });
     await press(page, "Log: blocklist");
     await sees(dialog, "would reject");
@@ -242,29 +244,12 @@ await check("plugin shadow mode, log and rollback", async () => {
     await assertLayout(page, "plugin-log");
     await press(dialog, "Close");
     await first.run("plugin", "set", "blocklist", "shadow=false");
-});
 
-await check("stream forms", async () => {
-    await go(page, "Activity");
-    await press(page, "Add a stream");
-    await dialog.getByLabel("Relay", { exact: true }).fill(otherRelay);
-    await dialog.getByLabel("Topic").selectOption("many");
-    await dialog.getByLabel("Events").selectOption("all");
-    await press(dialog, "Add");
-    await sees(dialog, "the whole past; they are shared in the public topic many");
-    const added = page.waitForResponse((response) => response.request().postData()?.includes("upstream_add"));
-    await press(dialog, "Add the stream");
-    assert.equal((await added).request().postDataJSON().context, true);
-    await sees(dialog, "older events only as context");
-    await sees(page, "1 of 1 connected");
-    await page.keyboard.press("Escape");
-    await publishAt(otherRelay, bob, { content: "over the bridge" });
-    await page.goto(`${first.page}#/topics/many`);
-    await note(page, "over the bridge").waitFor();
-    await go(page, "Activity");
-    await press(page, "Remove: ");
-    await press(dialog, "Remove");
-    await sees(page, "No relay is bridged");
+    await press(page, "Remove: spam");
+    await sees(dialog, "with the plugin's settings and lists");
+    await press(dialog, "Go on");
+    await page.getByRole("button", { name: "Install: spam" }).waitFor();
+    assert.doesNotMatch(await first.run("plugin", "list"), /^spam/m);
 });
 
 await check("numbers agree", async () => {
@@ -273,7 +258,7 @@ await check("numbers agree", async () => {
     await page.goto(first.page);
     await page.getByRole("link", { name: `${length} refused in 24 hours` }).click();
     await sees(page, new RegExp(`^${length} refusals?\\.`));
-    await go(page, "Activity");
+    await go(page, "Overview");
     await sees(page, new RegExp(`^${length} refused`));
 });
 

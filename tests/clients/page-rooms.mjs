@@ -10,7 +10,7 @@ import { SimplePool } from "nostr-tools/pool";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
 import { PNG } from "pngjs";
 import { now } from "./harness.mjs";
-import { Gateway, assertLayout, browser, checker, go, note, press, sees, stored, tab } from "./page-setup.mjs";
+import { Gateway, assertLayout, browser, checker, go, manage, note, press, sees, stored, tab } from "./page-setup.mjs";
 
 const [adaKey, bobKey] = Array.from({ length: 2 }, generateSecretKey);
 const gateways = await Promise.all(["ada", "bob"].map((name) => new Gateway(name).start()));
@@ -104,14 +104,14 @@ await check("unread in the title", async () => {
     await hasTitle("(1) den");
     await hide(false);
     await hasTitle("den");
-    await go(ada, "Activity");
+    await go(ada, "Bridges");
     for (let n = 0; n < 21; n++) await say(`Ping ${n}`);
-    await hasTitle("(20+) Activity");
+    await hasTitle("(20+) Bridges");
     const second = await tab(ada.context(), `${home.page}#/topics/den`);
-    await hasTitle("Activity");
+    await hasTitle("Bridges");
     await second.close();
     await say("Once more");
-    await hasTitle("(1) Activity");
+    await hasTitle("(1) Bridges");
     await ada.goto(`${home.page}#/topics/den`);
     await hasTitle("den");
 });
@@ -119,6 +119,7 @@ await check("unread in the title", async () => {
 await check("allow and open", async () => {
     const [{ name, site, link }] = rooms[0].clients;
     await ada.context().route(`${site}/**`, (route) => route.fulfill({ body: name }));
+    await Promise.all([ada, bob].map(manage));
     await press(ada, `Allow and open: ${name}`);
     const [opened] = await Promise.all([ada.context().waitForEvent("page"), press(ada, "Go on")]);
     await opened.waitForURL(link);

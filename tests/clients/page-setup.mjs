@@ -19,6 +19,8 @@ const BINARY = process.env.CLIENTS_GATEWAY;
 for (const name of Object.keys(process.env)) if (name.startsWith("NOSTR_GATEWAY_")) delete process.env[name];
 const running = new Set();
 export const folder = mkdtempSync(join(tmpdir(), "nostr-gateway-page-"));
+/** "Start at login" writes into the home directory, which must not be that of the user who runs the tests. */
+const env = { ...process.env, HOME: folder, XDG_CONFIG_HOME: join(folder, ".config") };
 process.on("exit", () => {
     for (const child of running) child.kill("SIGKILL");
     rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
@@ -40,7 +42,7 @@ export class Gateway {
     }
 
     async start() {
-        this.child = spawn(BINARY, [...this.flags, "run", "--listen", `127.0.0.1:${this.port}`]);
+        this.child = spawn(BINARY, [...this.flags, "run", "--listen", `127.0.0.1:${this.port}`], { env });
         running.add(this.child);
         let log = "";
         this.child.stderr.on("data", (text) => (log += text));
@@ -59,7 +61,7 @@ export class Gateway {
     }
 
     async run(...words) {
-        return (await promisify(execFile)(BINARY, [...this.flags, ...words])).stdout.trim();
+        return (await promisify(execFile)(BINARY, [...this.flags, ...words], { env })).stdout.trim();
     }
 
     publish(key, fields, topic = "global") {
@@ -75,7 +77,10 @@ export async function publishAt(url, key, fields) {
     return event;
 }
 
-export const stored = (url, filter) => new SimplePool().querySync([url], filter, { maxWait: 15_000 });
+export function stored(url, filter) {
+    const pool = new SimplePool();
+    return pool.querySync([url], filter, { maxWait: 15_000 }).finally(() => pool.destroy());
+}
 
 export const browser = await chromium.launch({
     executablePath: process.env.CHROMIUM ?? execSync("command -v chromium").toString().trim(),
@@ -104,14 +109,23 @@ export async function tab(context, address, key) {
 export const press = (page, name) => page.getByRole("button", { name }).first().click();
 export const sees = (page, text) => page.getByText(text).first().waitFor();
 
-/** Goes to a view by the navigation. */
-export async function go(page, name) {
-    await page.getByRole("navigation").getByRole("link", { name }).click();
-    await page.locator(`nav [aria-current]:text("${name}")`).waitFor();
+/** Goes to a view by the navigation, and then to one of its tabs. */
+export async function go(page, ...names) {
+    for (const name of names) {
+        await page.getByRole("navigation").getByRole("link", { name, exact: true }).click();
+        await page.locator(`nav [aria-current]:text-is("${name}")`).waitFor();
+    }
+}
+
+/** Opens the administration of the open topic, unless it is open. */
+export async function manage(page) {
+    const control = page.getByRole("button", { name: "Invite and manage" });
+    if ((await control.getAttribute("aria-expanded")) === "false") await control.click();
 }
 
 /** Invites a member to the open topic, and returns the invite. Its dialog stays open. */
 export async function invite(page, name) {
+    await manage(page);
     await press(page, "Invite a member");
     await page.getByLabel("Their name").fill(name);
     await press(page, "Create invite");
@@ -142,4 +156,18 @@ export async function assertLayout(page, name) {
         const found = violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`);
         assert.equal(found.join("; "), "", `${name} at ${width}: ${found.join("; ")}`);
     }
+}
+
+/** Presses Tab until the control whose name begins like this has the focus. Returns the page. */
+export async function tabTo(page, name, maxStops = 40) {
+    const focused = () => page.evaluate(() => {
+        const element = document.activeElement;
+        return element.ariaLabel ?? (element.labels?.[0] ?? element).textContent;
+    });
+    await page.getByText(name).or(page.getByLabel(name)).first().waitFor();
+    for (let stops = 0; stops < maxStops; stops++) {
+        await page.keyboard.press("Tab");
+        if ((await focused()).startsWith(name)) return page;
+    }
+    assert.fail(`"${name}" is not within ${maxStops} tab stops`);
 }

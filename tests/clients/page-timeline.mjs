@@ -21,16 +21,16 @@ await check("timeline", async () => {
     const { id } = await publishAt(otherRelay, cleo, { content: "<b>a heron</b>" });
     await home.publish(eve, { content: "an unrelated heron" });
     await sees(page, "the gateway asks wss://purplepag.es");
-    await sees(page, "whose members see your IP address");
+    await sees(page, "its members see your IP address");
     await assertLayout(page, "timeline-off");
     await press(page, "Use my extension's key");
     await page.locator("[name=key]:valid").waitFor();
     await page.getByLabel("A relay that you use").fill(otherRelay);
-    await page.getByLabel("Outbox").check();
     await press(page, "Turn on my timeline");
     await note(page, "a heron").getByText("Cleo", { exact: true }).waitFor();
     await sees(page, "1 of 1 relay complete");
-    await sees(page, /^2 authors, .* The outbox is on/);
+    await sees(page, /^2 authors. The outbox is on/);
+    await page.getByText("Details").click();
     await sees(page, "2 of 2 authors have no usable relay");
     await publishAt(otherRelay, bob, { content: "a mention", tags: [["p", getPublicKey(ada)]] });
     await note(page, "a mention").waitFor();
@@ -44,8 +44,8 @@ await check("timeline", async () => {
     assert.deepEqual((await stored(home.url, { "#e": [id] }))[0].tags, [["e", id, "", "root"], ["p", getPublicKey(cleo)]]);
     await page.getByLabel("Search notes").fill("heron");
     await press(page, "Search");
-    await sees(page, "Found 1.");
-    assert.deepEqual(await texts(), ["<b>a heron</b>"]);
+    await sees(page, "Found 2.");
+    assert.deepEqual(await page.locator("main .content").allTextContents(), ["<b>a heron</b>", "an unrelated heron"]);
     await page.getByLabel("Search notes").fill("");
 });
 
@@ -72,7 +72,7 @@ await check("private notes", async () => {
     async function assertPrivate(place, topics) {
         const item = note(place, "a secret");
         await item.getByText("Private", { exact: true }).waitFor();
-        assert.deepEqual(await item.locator("a, button").allTextContents(), topics);
+        assert.deepEqual(await item.locator(".actions :is(a, button)").allTextContents(), topics);
     }
     await home.run("topic", "create", "nest", "--private");
     const open = await home.publish(cleo, { content: "in the open" });
@@ -96,9 +96,8 @@ await check("offline", async () => {
     await note(page, "a mention").waitFor();
     await page.getByLabel("Search notes").fill("heron");
     await press(page, "Search");
-    await sees(page, "Found 1.");
-    assert.deepEqual(await texts(), ["<b>a heron</b>"]);
-    await press(note(page, "a heron"), /^Reply/);
+    await sees(page, "Found 2.");
+    await press(note(page, "<b>a heron"), /^Reply/);
     await dialog.getByLabel("Your reply").fill("Written offline");
     await press(dialog, "Send reply");
     await note(dialog, "Written offline").waitFor();
@@ -126,8 +125,8 @@ await check("off and many follows", async () => {
     await note(page, "in the open").waitFor({ state: "detached" });
     await page.getByLabel("Search notes").fill("heron");
     await press(page, "Search");
-    await sees(page, "Found 1.");
-    assert.deepEqual(await texts(), ["an unrelated heron"]);
+    await sees(page, "Found 2.");
+    assert.deepEqual(await page.locator("main .content").allTextContents(), ["an unrelated heron", "<b>a heron</b>"]);
 });
 
 await browser.close();

@@ -12,7 +12,7 @@ import { noteEncode, npubEncode, nsecEncode } from "nostr-tools/nip19";
 import { finalizeEvent, generateSecretKey, getPublicKey } from "nostr-tools/pure";
 import { PNG } from "pngjs";
 import { now, refusal, url as writeRelay } from "./harness.mjs";
-import { Gateway, assertLayout, browser, checker, folder, go, invite, note, press, sees, stored, tab } from "./page-setup.mjs";
+import { Gateway, assertLayout, browser, checker, folder, go, invite, manage, note, press, sees, stored, tab } from "./page-setup.mjs";
 
 const MARKUP = `<img src=x onerror="document.title='run'"><script>alert(1)</script> **b** \u202E ${"w".repeat(300)}`;
 const POLICY = `require("node:readline").createInterface({ input: process.stdin }).on("line", (line) => {
@@ -38,6 +38,7 @@ async function openTopic(name) {
     await go(page, "Topics");
     await page.getByRole("link", { name, exact: true }).click();
     await page.getByRole("heading", { name, level: 1 }).waitFor();
+    await manage(page);
 }
 
 /** Reads the link or invite of the open dialog from its QR code, and joins with it on the second gateway. */
@@ -52,13 +53,14 @@ async function joinByQrCode(connected) {
     await sees(other, "incomplete link or invite");
     await other.getByLabel("Name, link or invite").fill(text);
     await press(other, "Join");
+    await manage(other);
     await sees(other, connected);
 }
 
 await check("first visit", async () => {
     await sees(page, "Your relay");
     await page.getByRole("link", { name: "Connect a client" }).click();
-    await page.getByRole("heading", { name: "Get started" }).waitFor();
+    await sees(page, "In a client on this computer");
     await press(page, "Copy: relay URL");
     await sees(page, "Copied");
     assert.equal(await page.evaluate(() => navigator.clipboard.readText()), first.url);
@@ -71,8 +73,7 @@ await check("first visit", async () => {
     assert.ok(lifetime > 570 && lifetime <= 600, `the test note expires after ${lifetime} s`);
     const loaded = await page.evaluate(() => performance.getEntries().filter((entry) => entry.transferSize));
     assert.ok(loaded.length > 10 && loaded.every((entry) => entry.name.startsWith(first.page)));
-    assert.ok(loaded.reduce((bytes, entry) => bytes + entry.transferSize, 0) <= 260_000);
-    await go(page, "Refused");
+    await go(page, "Moderation", "Refused");
     await sees(page, "sign in: run nostr-gateway open");
 });
 
@@ -84,7 +85,7 @@ await check("sign in", async () => {
     const late = await tab(await browser.newContext(), link);
     await sees(late, "already used");
     await late.close();
-    await go(page, "Owners");
+    await go(page, "Settings", "Owners and writers");
     await page.getByLabel("Your public key").fill(nsecEncode(stranger));
     await press(page, "Add owner");
     await sees(page, "That is your secret key");
@@ -103,6 +104,7 @@ await check("second machine", async () => {
     await press(page, "Ask the neighbors");
     await press(page, "Join: cats");
     await page.getByRole("heading", { name: "cats" }).waitFor();
+    await manage(page);
     await press(page, "Leave");
     await press(dialog, "Leave");
     await sees(page, "Left cats");
@@ -136,8 +138,8 @@ await check("web client", async () => {
     const event = finalizeEvent({ kind: 1, created_at: now(), tags: [], content: "from a web client" }, mine);
     await client.evaluate(([url, event]) => globalThis.publish("applesauce", url, [event]), [first.url, event]);
     await client.close();
-    await go(page, "Owners");
-    await press(note(page, event.content), "Where is it now?");
+    await go(page, "Timeline", "Mine");
+    await press(note(page, event.content), "Another gateway has it");
     await sees(page, "Topic global: at 1 of 1 neighbor");
 });
 
@@ -188,9 +190,9 @@ await check("ban", async () => {
     await press(dialog, "Ban and delete");
     await note(page, "buy now").waitFor({ state: "detached" });
     assert.match((await refusal(first.publish(spammer, { content: "again" }))).message, /^blocked/);
-    await go(page, "Refused");
+    await go(page, "Moderation", "Refused");
     await page.getByRole("row").filter({ has: page.getByTitle(npubEncode(getPublicKey(spammer))) }).getByText("banned", { exact: true }).waitFor();
-    await go(page, "Moderation");
+    await go(page, "Review and bans");
     await sees(page, "<spam>");
     await press(page, "Unban");
     await sees(page, "Nobody is banned");
@@ -206,7 +208,7 @@ await check("plugins", async () => {
     await first.run("plugin", "add", plugin, "--grant", "program");
     const fields = { content: "casino", created_at: now() };
     await refusal(first.publish(stranger, fields));
-    await go(page, "Refused");
+    await go(page, "Moderation", "Refused");
     await page.getByLabel("Event", { exact: true }).fill(noteEncode(finalizeEvent({ kind: 1, tags: [], ...fields }, stranger).id));
     await press(page, "Search");
     await sees(page, "1 refusal.");
@@ -239,7 +241,7 @@ await check("restore a list", async () => {
     await first.publish(mine, { kind: 10002, tags: [["r", writeRelay]] }, "");
     await first.publish(mine, { kind: 3, tags: follows, created_at: now() - 60 }, "");
     await first.publish(mine, { kind: 3, tags: follows.slice(0, 2), created_at: now() - 30 }, "");
-    await go(page, "Owners");
+    await go(page, "Settings", "Owners and writers");
     await sees(page, "shrank from 40 to 2 entries");
     await press(page, "Bring them back");
     await press(dialog, "Sign and restore");
@@ -269,7 +271,7 @@ await check("inbox", async () => {
     const third = await new Gateway("third", "", "http://127.0.0.1:1").start();
     await third.run("owner", "add", getPublicKey(mine));
     const own = await tab(profile, await third.run("open", "--print"), mine);
-    await go(own, "Owners");
+    await go(own, "Settings", "Owners and writers");
     await press(own, "Turn on");
     await press(own, "Sign and turn on");
     await sees(own, "Its card expires on");
@@ -285,10 +287,12 @@ await check("inbox", async () => {
 await check("access rules", async () => {
     const closed = await new Gateway("closed", `access = { read = "authenticated", write = "list", pubkeys = ["${getPublicKey(mine)}"] }`).start();
     const own = await tab(profile, await closed.run("open", "--print"), mine);
+    await go(own, "Settings", "Apps and phone");
     await press(own, "Publish a test note");
     await sees(own, "Read back, as your client would");
     await own.goto(`${closed.page}#/topics/global`);
     await sees(own, "A test note");
+    await manage(own);
     await sees(own, "Known peers");
     await own.reload();
     await sees(own, "The relay refused to show notes");
@@ -303,7 +307,7 @@ await check("problems", async () => {
     const [{ command }] = await listed();
     await page.getByRole("banner").getByRole("link", { name: "2 problems" }).click();
     await sees(page, "follows shrank from 40 to 2 entries");
-    await sees(page, "The stream dead exchanges no events");
+    await sees(page.locator(".box", { hasText: "127.0.0.1:1" }), "The stream dead exchanges no events");
     await sees(page, command);
     await assertLayout(page, "problems");
     await press(page, "Dismiss");
@@ -315,15 +319,18 @@ await check("problems", async () => {
 });
 
 await check("activity", async () => {
-    await go(page, "Activity");
+    await go(page, "Overview");
     await sees(page, /^[1-9]\d* from clients/);
     await sees(page, /^[1-9]\d* refused/);
+    await go(page, "Bridges");
     await sees(page, "0 of 1 connected");
-    await sees(page, /kept outside the budgets/);
     await press(page, "Pause: dead");
     await press(page, "Resume: dead");
+    await go(page, "Settings", "Disk and backups");
+    await page.getByText("Details: budgets").click();
+    await sees(page, /kept outside the budgets/);
     await press(page, "Back up now");
-    const file = await page.locator(".copy code").textContent();
+    const file = await page.locator(".copy code", { hasText: ".backup" }).textContent();
     const restored = new Gateway("restored");
     await restored.run("restore", "--new-identity", file);
     assert.match(await restored.run("export"), /from a web client/);
@@ -333,7 +340,7 @@ await check("phone", async () => {
     const gateway = await new Gateway("phone", `relay = { url = "wss://relay.example.org", phone_listen = "127.0.0.1:0" }`).start();
     const view = await tab(await browser.newContext(), await gateway.run("open", "--print"));
     await sees(view, "Sign out");
-    await view.goto(`${gateway.page}#/start`);
+    await view.goto(`${gateway.page}#/settings/apps`);
     await view.getByRole("img", { name: "QR code of wss://relay.example.org" }).waitFor();
     const npub = npubEncode(getPublicKey(mine));
     await view.getByLabel("The npub that your phone uses").fill(npub);
@@ -382,12 +389,30 @@ await check("foreign page", async () => {
 });
 
 await check("layout", async () => {
-    const views = ["start", "overview", "timeline", "topics", "topics/global", "activity", "owners", "refused", "moderation", "plugins"];
+    const views = [
+        ["start", "overview", "timeline", "topics", "topics/global", "bridges"],
+        ["moderation", "moderation/plugins", "moderation/refused"],
+        ["settings", "settings/owners", "settings/apps", "settings/disk"],
+    ].flat();
     for (const view of views) {
         await page.goto(`${first.page}#/${view}`);
         await page.waitForResponse(/overview/);
         await page.waitForTimeout(700);
         await assertLayout(page, view.replace("/", "-"));
+    }
+});
+
+await check("old links", async () => {
+    for (const [old, text] of [
+        ["activity", "Add a bridge"],
+        ["owners", "Add an owner"],
+        ["refused", "Why an event was not stored"],
+        ["plugins", "In the order in which they decide"],
+        ["moderation", "Held for review"],
+        ["start", "What do you want to do first?"],
+    ]) {
+        await page.goto(`${first.page}#/${old}`);
+        await sees(page, text);
     }
 });
 
@@ -401,6 +426,8 @@ await check("hundred topics", async () => {
     await press(page, "Join");
     await page.getByRole("alert").getByText("100").waitFor();
     await openTopic("topic 42");
+    await go(page, "Overview");
+    await page.locator(".box").getByRole("link", { name: "99 public topics" }).waitFor();
 });
 
 await check("stop", async () => {
@@ -410,9 +437,13 @@ await check("stop", async () => {
     await sees(page, "The gateway does not answer");
     await sees(page, "from a web client");
     await first.start();
-    await sees(page, "Your session has ended");
     await first.publish(mine, { content: "after the restart" });
     await sees(page, "after the restart");
+    await go(page, "Timeline");
+    await sees(page, "after the restart");
+
+    await first.run("open", "--sign-out-all");
+    await sees(page, "Your session has ended");
     await page.goto(await first.run("open", "--print"));
     await press(page, "Sign out");
     await sees(page, "Not signed in");

@@ -23,10 +23,10 @@ use crate::{
 const SOON: Duration = Duration::from_secs(30);
 
 /// A small file system in memory.
-struct SmallDisk(PathBuf);
+pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(folder: &Path, size: &str) -> Self {
+    pub fn mount(folder: &Path, size: &str) -> Self {
         fs::create_dir_all(folder).unwrap();
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={size},mode=700"), "tmpfs"])
@@ -36,7 +36,7 @@ impl SmallDisk {
         Self(folder.to_owned())
     }
 
-    fn resize(&self, size: &str) {
+    pub fn resize(&self, size: &str) {
         let option = format!("remount,size={size}");
         let resized = Command::new("mount").args(["-o", &option]).arg(&self.0).status().unwrap();
         assert!(resized.success());

@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use nostr_gateway_tests::{Gateway, GatewayBuilder, ReferenceRelay, events, http};
+use nostr_gateway_tests::{
+    Gateway, GatewayBuilder, ReferenceRelay, events,
+    http::{self, Response},
+};
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
@@ -29,12 +32,24 @@ impl Browser {
         Self { address, cookie, key: reply["key"].as_str().unwrap().to_owned() }
     }
 
-    async fn try_run(&self, command: Value) -> Result<Value, String> {
-        let (origin, body) = (format!("http://{}", self.address), command.to_string());
+    /// The values of its cookie and of its key.
+    pub fn secrets(&self) -> [&str; 2] {
+        [self.cookie.split_once('=').unwrap().1, &self.key]
+    }
+
+    async fn post(&self, name: &str, body: &Value) -> Response {
+        let (origin, path) = (format!("http://{}", self.address), format!("/page/{name}"));
         let headers =
             [("Origin", &*origin), ("Cookie", &*self.cookie), ("X-Session-Key", &*self.key)];
-        let response =
-            http::with_body(&self.address, "POST", "/page/command", &headers, &body).await;
+        http::with_body(&self.address, "POST", &path, &headers, &body.to_string()).await
+    }
+
+    pub async fn sign_out(&self) {
+        assert_eq!(self.post("sign-out", &json!({})).await.status, 200);
+    }
+
+    pub async fn try_run(&self, command: Value) -> Result<Value, String> {
+        let response = self.post("command", &command).await;
         if response.status == 200 {
             Ok(serde_json::from_str(&response.body).unwrap())
         } else {
@@ -67,7 +82,7 @@ async fn the_page_installs_and_configures_only_shipped_and_sandboxed_plugins() {
         (json!({ "command": "plugin_install", "id": folder }), "the shipped plugins are"),
         (json!({ "command": "plugin_install", "id": "rate-limit" }), "already installed"),
         (json!({ "command": "config_sources" }), "command line"),
-        (json!({ "command": "config_set" }), "no command"),
+        (json!({ "command": "plugin_remove", "id": folder }), "not shipped"),
     ] {
         let error = page.try_run(refused).await.unwrap_err();
         assert!(error.contains(why), "{error}");
@@ -94,4 +109,40 @@ async fn the_page_brings_an_owner_and_adds_and_removes_a_stream() {
     assert_eq!(gateway.stream("new").await["name"], "new");
     page.run(json!({ "command": "upstream_remove", "name": "new" })).await;
     assert!(gateway.stream("new").await.is_null());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_changes_no_setting_that_names_files_or_gives_access() {
+    let relay = ReferenceRelay::start(&[]).await;
+    let stream = |name: &str, extra: &str| {
+        format!("[[upstream]]\nname = '{name}'\nurls = ['{}']\n{extra}", relay.url())
+    };
+    let builder = GatewayBuilder::new(GATEWAY, "A")
+        .table(&stream("with-key", "auth = true"))
+        .table(&stream("narrow", "filter = { since = 1700000000 }"))
+        .table(&stream("plain", ""));
+    let gateway = builder.start().await;
+    let page = Browser::sign_in(&gateway).await;
+    let before = fs::read_to_string(gateway.config_file()).unwrap();
+
+    let set =
+        |key: &str, value: &str| json!({ "command": "config_set", "key": key, "value": value });
+    let edit = |name: &str, filter: &str| json!({ "command": "upstream_edit", "name": name, "filter": filter });
+    for (refused, why) in [
+        (set("plugins.dir", "/"), "command line"),
+        (set("secrets.key_file", "/key"), "command line"),
+        (set("access.read", "open"), "command line"),
+        (set("outbox.allow_private_relays", "true"), "command line"),
+        (set("storage.max_bytes", "plenty"), "storage.max_bytes"),
+        (edit("with-key", "{}"), "upstream edit"),
+        (edit("narrow", "{}"), "upstream edit"),
+        (edit("plain", r##"{"#p":[]}"##), "command line"),
+        (json!({ "command": "allow", "event": "ab".repeat(32) }), "command line"),
+    ] {
+        for request in [json!({ "command": "preview", "request": refused }), refused] {
+            let error = page.try_run(request.clone()).await.unwrap_err();
+            assert!(error.contains(why), "{request}: {error}");
+        }
+    }
+    assert_eq!(fs::read_to_string(gateway.config_file()).unwrap(), before);
 }

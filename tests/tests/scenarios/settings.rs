@@ -18,7 +18,8 @@ async fn config_set_says_when_a_value_takes_effect() {
     let gateway = builder.argument("--admin").argument("127.0.0.1:0").start().await;
     for (key, value, expected) in [
         ("topics.join", "cats", json!([false, null])),
-        ("relay.name", "new", json!([true, null])),
+        ("relay.name", "new", json!([false, null])),
+        ("relay.description", "new", json!([true, null])),
         ("admin.listen", "127.0.0.1:1", json!([false, "flag --admin"])),
     ] {
         let reply = gateway.command(&["config", "set", key, value, "--json"]).await.json();

@@ -2,6 +2,7 @@
 //! list, applies the printed remedy, and sees it end.
 
 mod agreement;
+mod backups;
 mod files;
 mod machine;
 mod owners;
@@ -42,6 +43,9 @@ table! {
     storage::a_filling_disk_is_freed => DiskLow, DiskFull;
     #[ignore = "needs strace"]
     storage::a_failing_disk_recovers => StoreFailing, AccessUnsaved;
+    #[ignore = "needs root"]
+    backups::a_daily_backup_waits_for_space => BackupFailed;
+    backups::a_daily_backup_with_unreadable_secrets_displaces_none => BackupFailed;
 
     #[ignore = "needs faketime"]
     machine::a_wrong_clock_is_set => ClockWrong;

@@ -1,0 +1,69 @@
+//! Scenes with daily backups that are skipped or incomplete.
+
+use std::{fs, path::Path};
+
+use nostr_gateway::pipeline::problems::ProblemCode;
+use nostr_gateway_tests::{Gateway, GatewayBuilder};
+
+use super::support::{Ended, Listed, listed, run};
+use crate::{GATEWAY, full_disk::SmallDisk};
+
+const EARLIER: &str = "daily-2020-01-01.backup";
+const BY_HAND: &str = "gateway-1577836800.backup";
+
+fn names_in(folder: &Path) -> Vec<String> {
+    let entries = fs::read_dir(folder).unwrap();
+    let mut names =
+        Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
+    names.sort();
+    names
+}
+
+async fn back_up_elsewhere(problem: &mut Listed, gateway: &Gateway) {
+    let file = gateway.data_dir().join("elsewhere.backup");
+    problem.fill("FILE", file.to_str().unwrap()).run_command(gateway).await;
+}
+
+pub async fn a_daily_backup_waits_for_space() -> [Ended; 1] {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").set("secrets", "store", "'file'").start().await;
+    let folder = gateway.data_dir().join("backups");
+    let disk = SmallDisk::mount(&folder, "4m");
+    for name in [EARLIER, BY_HAND] {
+        fs::write(folder.join(name), "").unwrap();
+    }
+
+    run(&gateway, "config set storage.daily_backups 1").await;
+    let mut problem = listed(&gateway, ProblemCode::BackupFailed, "", "it was skipped").await;
+    back_up_elsewhere(&mut problem, &gateway).await;
+    assert_eq!(names_in(&folder), [EARLIER, BY_HAND]);
+
+    // A reload saves the minute until the next check.
+    disk.resize("64m");
+    run(&gateway, "config reload").await;
+    let ended = problem.ends(&gateway).await;
+    let names = names_in(&folder);
+    assert!(names.len() == 2 && names[0] != EARLIER && names[1] == BY_HAND, "{names:?}");
+
+    let elsewhere = GatewayBuilder::new(GATEWAY, "B");
+    elsewhere.command(&["restore", folder.join(&names[0]).to_str().unwrap()]).await;
+    let has = |name: &str| elsewhere.data_dir().join(name).exists();
+    assert_eq!(["gateway.db", "secrets.age", "secrets.key"].map(has), [true, true, false]);
+    [ended]
+}
+
+pub async fn a_daily_backup_with_unreadable_secrets_displaces_none() -> [Ended; 1] {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").set("secrets", "store", "'file'").start().await;
+    let folder = gateway.data_dir().join("backups");
+    fs::create_dir(&folder).unwrap();
+    fs::write(folder.join(EARLIER), "").unwrap();
+    fs::write(gateway.data_dir().join("secrets.age"), "damaged").unwrap();
+
+    run(&gateway, "config set storage.daily_backups 1").await;
+    let words = "the earlier ones are kept";
+    let mut problem = listed(&gateway, ProblemCode::BackupFailed, "", words).await;
+    back_up_elsewhere(&mut problem, &gateway).await;
+    assert!(folder.join(EARLIER).exists());
+
+    run(&gateway, "config set storage.daily_backups 0").await;
+    [problem.ends_first(&gateway).await]
+}

@@ -217,6 +217,7 @@ const LIBRARIES: &[Library] = &[
             "warnings and other kinds",
             "hashtags",
             "a room",
+            "a visitor behind a proxy",
         ]],
         configure: identity,
     },

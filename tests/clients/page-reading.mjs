@@ -74,7 +74,7 @@ await check("mentions, and one person", async () => {
     await note(page, "hello Ada").waitFor();
     assert.deepEqual(await texts(), ["hello Ada"]);
 
-    await press(page, "One person");
+    await press(page, "Person…");
     await page.getByLabel("Their public key").fill(npubEncode(getPublicKey(cleo)));
     await page.keyboard.press("Enter");
     await note(page, "news 0.").waitFor();
@@ -137,6 +137,21 @@ await check("a room", async () => {
     await page.reload();
     await (await tabTo(page, "Invite and manage", 12)).keyboard.press("Enter");
     await tabTo(page, "Invite a member", 1);
+});
+
+await check("a visitor behind a proxy", async () => {
+    const hosted = await new Gateway("hosted", 'relay = { url = "wss://relay.example", name = "Town square" }').start();
+    await hosted.run("topic", "create", "den", "--private");
+    await hosted.publish(bob, { content: "for everyone" });
+    await hosted.publish(bob, { content: "for members" }, "den");
+
+    const visitor = await tab(await browser.newContext(), `${hosted.page}#/settings/disk`);
+    await note(visitor, "for everyone").waitFor();
+    assert.equal(await visitor.title(), "A Nostr relay · Town square");
+    assert.equal(await visitor.getByRole("navigation").getByRole("link").count(), 0);
+    assert.doesNotMatch(await visitor.locator("body").innerText(), /for members|\bden\b/);
+    await assertLayout(visitor, "visitor");
+    await visitor.close();
 });
 
 await browser.close();

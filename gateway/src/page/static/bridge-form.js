@@ -61,7 +61,7 @@ function selectionFields(filter) {
 	);
 	const kindChoice = disclosure(
 		"Only some kinds",
-		row(boxes),
+		h("div", { class: "checks" }, boxes),
 		field("Other kinds", "others", { value: typed.others, placeholder: "9802, 1068" }),
 	);
 	kindChoice.open = kinds.length > 0;

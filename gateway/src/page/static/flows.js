@@ -63,8 +63,8 @@ function streamsBranch(streams, { upstreams, problems }) {
 	const isOutward = streams.some(({ direction }) => direction !== "down");
 	const topics = [...new Set(streams.flatMap((stream) => stream.topics))];
 	const counts = [
-		isInward && `${number(sum(reports.map((report) => report.new)))} new`,
-		isOutward && `${number(sum(reports.map((report) => report.sent)))} sent`,
+		isInward && `${number(sum(reports.map((report) => report.new)))}\u00a0new`,
+		isOutward && `${number(sum(reports.map((report) => report.sent)))}\u00a0sent`,
 	];
 
 	const [first] = streams;

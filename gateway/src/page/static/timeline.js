@@ -35,7 +35,7 @@ function filterBar(argument, chosen) {
 		{ target: "timeline/mine", name: "Mine", isCurrent: argument === "mine" },
 		...(chosen ? [{ target: `timeline/${argument}`, name: person(chosen), isCurrent: true }] : []),
 	]);
-	if (!chosen) bar.append(button("One person…", askForPerson, { style: "quiet" }));
+	if (!chosen) bar.append(button("Person…", askForPerson, { style: "quiet" }));
 	return bar;
 }
 
@@ -52,6 +52,7 @@ export function view(context) {
 	let mutes = mutesOf([], []);
 	/** @type {NoteList | undefined} */
 	let notes;
+	let { overview } = context;
 
 	const status = timelineCard(context);
 	const list = stack();
@@ -111,7 +112,7 @@ export function view(context) {
 
 	function showNotes() {
 		if (notes) notes.applyFilters();
-		else notes = conversation(context, { private: false }, options);
+		else notes = conversation({ ...context, overview }, { private: false }, options);
 		if (!notes.element.isConnected) fill(list, notes.element);
 	}
 
@@ -141,6 +142,7 @@ export function view(context) {
 			stack(status.element, excess.element),
 		),
 		async update(latest) {
+			overview = latest;
 			const [reply] = await Promise.all([ownerCommand("list"), status.update()]);
 			setOwners(reply.owners.map(({ pubkey }) => pubkey));
 			notes?.update(latest);

@@ -1,5 +1,6 @@
 //! Reloads the configuration while the gateway runs. Changes to streams, joined topics, routes, the outbox and
-//! the settings in [`take_simple_settings`] take effect at once, all others after a restart. An invalid configuration changes nothing.
+//! the settings in [`take_simple_settings`] take effect at once, all others after a restart. An invalid configuration
+//! changes nothing.
 //!
 //! The file is polled twice a second. File system notifications do not work on network mounts, nor with the
 //! symbolic links through which mounted configurations are swapped.
@@ -45,8 +46,7 @@ pub struct Reload {
     /// The sources from the start of the gateway, with the same flags and environment variables. Once a file
     /// has been read it becomes mandatory.
     sources: Mutex<Sources>,
-    /// The configuration in effect, except for the streams. It is locked during a reload, so that only one
-    /// runs at a time.
+    /// The configuration in effect. It is locked during a reload, so that only one runs at a time.
     running: tokio::sync::Mutex<Config>,
     /// A copy of `running`, for parts that read a setting each time they need it.
     in_effect: watch::Sender<Arc<Config>>,

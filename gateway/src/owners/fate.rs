@@ -132,11 +132,9 @@ impl OwnerService {
 
         // While the outbox is off, what is pending there does not move.
         let is_moving = self.outbox().config.enabled;
-        urls.retain(|url| {
-            normal_url(url).is_some_and(|url| {
-                !fate.delivered.contains(&url) && !(is_moving && fate.pending.contains(&url))
-            })
-        });
+        let is_served =
+            |url: &str| fate.delivered.contains(url) || (is_moving && fate.pending.contains(url));
+        urls.retain(|url| normal_url(url).is_some_and(|url| !is_served(&url)));
         Ok(urls)
     }
 

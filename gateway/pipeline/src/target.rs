@@ -44,6 +44,8 @@ pub struct SharingRule {
     pub waits: bool,
     /// The event names an unknown one, which a restored private topic may have.
     pub awaits_history: bool,
+    /// The outbox is on.
+    pub uses_outbox: bool,
     /// Why a protected event is refused if it enters no private topic.
     pub refusal_of_protected: Option<&'static str>,
 }
@@ -61,6 +63,7 @@ impl Target {
             is_fresh: false,
             waits: false,
             awaits_history: false,
+            uses_outbox: false,
             refusal_of_protected: None,
         })
     }

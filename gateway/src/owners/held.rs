@@ -109,7 +109,7 @@ impl OwnerService {
     /// Returns the id, and the reason for which the event stays local if it was not shared.
     async fn release(&self, deferred: DeferredEvent) -> Result<(EventId, LocalReason), StoreError> {
         let DeferredEvent { id, sharing, .. } = deferred;
-        let DeferredSharing { client, then, topics, is_trusted, .. } = sharing;
+        let DeferredSharing { client, then, topics, is_trusted, uses_outbox, .. } = sharing;
         let ended = Ok((id, LocalReason::CachingClient));
         let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
         let local = match then {
@@ -144,9 +144,12 @@ impl OwnerService {
         {
             return Ok((id, LocalReason::Filtered));
         }
-        // The outbox sends only what was published on `/`.
-        if client != 0 && self.setup.store.owners().contains(&author) {
-            self.cards_changed.notify_one();
+        if !self.setup.store.owners().contains(&author) {
+            return ended;
+        }
+
+        self.cards_changed.notify_one();
+        if uses_outbox {
             // The store logs why it fails.
             let _ = self.queue_for_relays(id, author, BTreeSet::new()).await;
         }

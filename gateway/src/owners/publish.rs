@@ -113,6 +113,7 @@ impl OwnerService {
             is_fresh: evidence.is_fresh,
             waits,
             awaits_history,
+            uses_outbox: self.outbox().config.enabled,
             refusal_of_protected,
         };
         let target = Target::Routed(rule);
@@ -144,7 +145,8 @@ impl OwnerService {
             if matches!(kind, inbox::CARD | kinds::DELETION) {
                 self.cards_changed.notify_one();
             }
-            if !is_cached
+            if rule.uses_outbox
+                && !is_cached
                 && let Err(reason) = Box::pin(self.queue_for_relays(id, author, known_relays)).await
             {
                 return (outcome, Some(format!("not sent to your relays: {}", reason.text).into()));

@@ -11,6 +11,8 @@ use serde_json::json;
 
 use crate::{
     common::sharing::{builder, npub},
+    problems::support::{arrives, publish, relay, relay_list, with_outbox},
+    removals::support::{answer_to, publish_waiting},
     sharing::{locate, sorted_ids, wait_until_located},
 };
 
@@ -263,4 +265,32 @@ async fn what_waited_for_the_outbox_is_sent_at_once_and_a_deleted_note_is_no_fai
         (waiting["total"] == 0 && waiting["failed"] == json!([])).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_note_is_sent_only_if_the_outbox_was_on_when_it_was_written() {
+    let (own, owner) = (relay().await, Keys::generate());
+    let builder = with_outbox(&owner).set("outbox", "enabled", "false");
+    let mut gateway = builder.table("[[private_topic]]\nname = 'den'").start().await;
+    let list = relay_list(&owner, &[&own]);
+    publish(&gateway, &list).await;
+
+    let targets = ["first", "second"].map(|text| note(&Keys::generate(), text));
+    let [earlier, later] = targets.each_ref().map(|target| answer_to(&owner, target));
+    let mut client = RawClient::connect(&gateway.url()).await;
+    publish_waiting(&mut client, &earlier).await;
+    gateway.command(&["config", "set", "outbox.enabled", "true"]).await.assert_success();
+    publish_waiting(&mut client, &later).await;
+    gateway.interrupt().await;
+
+    // The answers are shared in this order, when their targets prove to be public.
+    let gateway = gateway.restart_with(|builder| builder.set("outbox", "enabled", "true")).await;
+    let mut town = RawClient::connect(&gateway.topic_url("town")).await;
+    for (target, answer) in targets.iter().zip([&earlier, &later]) {
+        town.publish_accepted(target).await;
+        wait_until_located(&gateway, answer, "/audience", "public").await;
+    }
+    arrives(&own, &later).await;
+    assert_eq!(locate(&gateway, &earlier).await["deliveries"], json!([]));
+    assert!(!own.ids().contains(&earlier.id.to_hex()));
 }

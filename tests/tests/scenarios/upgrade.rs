@@ -10,7 +10,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
-use crate::GATEWAY;
+use crate::{GATEWAY, removals::support::waiting_in};
 
 /// Each sample is the one before it after an upgrade. Format 14 adds an owner with a replaced follow list,
 /// format 15 an event in the review queue, format 16 a web site that may use `den`, format 17 events in
@@ -20,8 +20,8 @@ use crate::GATEWAY;
 /// limit of a relay, format 24 a downtime, format 25 an unconfirmed owner, format 26 a relay's latest posts and a
 /// lifted ban, format 27 an event of a stream that a job has refused, format 28 a second claim to the file,
 /// format 29 notes whose tags are only partly in the index, format 30 an expired version, format 31 an
-/// imported note that is kept back, and format 32 a journal of what to fetch again.
-const FORMATS: RangeInclusive<u8> = 12..=32;
+/// imported note that is kept back, format 32 a journal of what to fetch again, and format 33 an answer that waits.
+const FORMATS: RangeInclusive<u8> = 12..=33;
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const FILE: &str = "/8f259a8c625819118e90e9ed098cf46359c2d7289bf28d19788e9f9939f61ea3";
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
@@ -114,6 +114,7 @@ async fn data_of_earlier_releases_opens_completely() {
         assert_eq!(usize::from(answer.starts_with("replaced: ")), since(30), "{answer}");
         let kept = gateway.command(&["upstream", "release", "--import", "--json"]).await.json();
         assert_eq!(kept["released"], since(31));
+        assert_eq!(waiting_in(&gateway, "sharing").await.len(), since(33));
         if format == 21 {
             let is_released = async || exported(&gateway, "content").await.take("waits for a job");
             poll_until("the waiting event is released", REPLY_TIMEOUT, is_released).await;
@@ -175,6 +176,26 @@ async fn saved_progress_is_checked_once_after_the_upgrade() {
         let database = builder.data_dir().join("gateway.db");
         let saved = Command::new("python3").args(["-c", query]).arg(database).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&saved.stdout), expected, "{start} start");
+    }
+}
+
+#[tokio::test]
+async fn what_waited_on_the_root_before_the_upgrade_still_uses_the_outbox() {
+    let builder = GatewayBuilder::new(GATEWAY, "upgrade").start_within(Duration::from_secs(120));
+    unpack("format-32.tar.xz", &builder);
+    let file = builder.data_dir().join("gateway.db");
+    let database = || rusqlite::Connection::open(&file).unwrap();
+    let insert = "INSERT INTO held_events (id, client, topics, since_ms, audience, awaits) \
+                  VALUES (randomblob(32), ?1, '[]', unixepoch() * 1000, 0, 'target')";
+    for client in [0, 7] {
+        database().execute(insert, [client]).unwrap();
+    }
+
+    // This command upgrades the database, and ends no wait.
+    builder.command(&["export"]).await.assert_success();
+    for (client, expected) in [(0, false), (7, true)] {
+        let select = "SELECT uses_outbox FROM held_events WHERE client = ?1";
+        assert_eq!(database().query_row(select, [client], |row| row.get(0)), Ok(expected));
     }
 }
 

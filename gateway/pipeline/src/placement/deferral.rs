@@ -18,6 +18,8 @@ pub struct DeferredSharing {
     pub awaits: Option<Awaited>,
     /// A program on this machine has published it, or the operator has imported it.
     pub is_trusted: bool,
+    /// It was published on `/` while the outbox was on.
+    pub uses_outbox: bool,
 }
 
 /// What an answer waits for, however long that takes.
@@ -65,6 +67,7 @@ impl Placing<'_> {
             topics: wanted.topics.clone(),
             awaits,
             is_trusted: self.way.origin.is_trusted(),
+            uses_outbox: rule.uses_outbox,
         };
         (now, Some(deferred))
     }

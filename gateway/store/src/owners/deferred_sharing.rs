@@ -30,13 +30,16 @@ pub struct DeferredEvent {
 /// Records the event if its sharing is deferred, in the transaction that stores it. A copy that will be shared
 /// replaces one that will not, and no copy ends the wait for a target.
 pub(crate) fn defer(connection: &Connection, write: &Write) -> rusqlite::Result<()> {
-    if let Some(DeferredSharing { client, then, topics, awaits, is_trusted }) = &write.deferred {
+    if let Some(DeferredSharing { client, then, topics, awaits, is_trusted, uses_outbox }) =
+        &write.deferred
+    {
         let topics = serde_json::json!(topics).to_string();
         let audience = audience::encode(*then, false);
         let mut insert = connection.prepare_cached(
             "INSERT INTO held_events \
-             VALUES (?1, ?2, ?3, CAST(unixepoch('subsec') * 1000 AS INTEGER), ?4, ?5, ?6) \
+             VALUES (?1, ?2, ?3, CAST(unixepoch('subsec') * 1000 AS INTEGER), ?4, ?5, ?6, ?7) \
              ON CONFLICT DO UPDATE SET client = iif(audience = 0, client, ?2), \
+             uses_outbox = iif(audience = 0, uses_outbox, ?7), \
              topics = iif(audience = 0, topics, ?3), audience = iif(audience = 0, 0, ?4), \
              awaits = iif(awaits = 'target', awaits, coalesce(?5, awaits))",
         )?;
@@ -47,6 +50,7 @@ pub(crate) fn defer(connection: &Connection, write: &Write) -> rusqlite::Result<
             audience,
             awaits.map(name),
             is_trusted,
+            uses_outbox,
         ))?;
     }
     Ok(())
@@ -81,6 +85,7 @@ fn deferred_event(row: &Row<'_>) -> rusqlite::Result<DeferredEvent> {
             topics: serde_json::from_str(row.get_ref("topics")?.as_str()?).unwrap_or_default(),
             awaits: awaited(row)?,
             is_trusted: row.get("is_trusted")?,
+            uses_outbox: row.get("uses_outbox")?,
         },
         age: Duration::from_millis(since_ms.abs_diff(row.get("now_ms")?)),
         since: since_ms.cast_unsigned() / 1_000,

@@ -180,23 +180,19 @@ async fn saved_progress_is_checked_once_after_the_upgrade() {
 }
 
 #[tokio::test]
-async fn what_waited_on_the_root_before_the_upgrade_still_uses_the_outbox() {
+async fn the_outbox_does_not_send_what_waited_before_the_upgrade() {
     let builder = GatewayBuilder::new(GATEWAY, "upgrade").start_within(Duration::from_secs(120));
     unpack("format-32.tar.xz", &builder);
     let file = builder.data_dir().join("gateway.db");
     let database = || rusqlite::Connection::open(&file).unwrap();
     let insert = "INSERT INTO held_events (id, client, topics, since_ms, audience, awaits) \
-                  VALUES (randomblob(32), ?1, '[]', unixepoch() * 1000, 0, 'target')";
-    for client in [0, 7] {
-        database().execute(insert, [client]).unwrap();
-    }
+                  VALUES (randomblob(32), 7, '[]', unixepoch() * 1000, 0, 'target')";
+    database().execute(insert, []).unwrap();
 
     // This command upgrades the database, and ends no wait.
     builder.command(&["export"]).await.assert_success();
-    for (client, expected) in [(0, false), (7, true)] {
-        let select = "SELECT uses_outbox FROM held_events WHERE client = ?1";
-        assert_eq!(database().query_row(select, [client], |row| row.get(0)), Ok(expected));
-    }
+    let select = "SELECT uses_outbox FROM held_events";
+    assert_eq!(database().query_row(select, [], |row| row.get(0)), Ok(false));
 }
 
 #[tokio::test]

@@ -263,6 +263,24 @@ async fn a_crashed_gateway_is_synced_at_its_new_port() {
     .await;
 }
 
+/// So many events are fetched over a connection of their own. A dials it while iroh still prefers B's old address.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crashed_gateway_is_dialed_at_its_new_port() {
+    let a = builder("A", &[]).await.start().await;
+    let mut b = builder("B", &[&a]).await.start().await;
+    reconcile(&a, "town").await;
+    b.sigkill().await;
+
+    let backlog = notes(&Keys::generate(), 300, "backlog");
+    let lines: Vec<String> = backlog.iter().map(events::json).collect();
+    let import = ["import", "-", "--topic", "town"];
+    b.command_with_input(&import, lines.join("\n").as_bytes()).await.assert_success();
+
+    let _b = b.restart().await;
+    becomes(&a, &events::ids(&backlog)).await;
+    reconcile(&a, "town").await;
+}
+
 /// Reconciles a topic with the gateway's only neighbor, and waits for the end.
 pub async fn reconcile(gateway: &Gateway, topic: &str) {
     gateway.wait_for_neighbors(topic, 1, SOON).await;

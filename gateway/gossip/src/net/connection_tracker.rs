@@ -1,6 +1,6 @@
 //! Tracks all open connections by peer, whatever their protocol, and refuses those of blocked peers.
 
-use std::{borrow::Cow, collections::HashMap, sync::Arc};
+use std::{borrow::Cow, collections::HashMap, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use iroh::{
@@ -55,6 +55,8 @@ struct Peer {
     handles: Vec<WeakConnectionHandle>,
     /// Its last connection was lost, and there has been none since.
     went_silent: bool,
+    /// When we first dialed it after its newest connection had opened.
+    dialed_at: Option<Instant>,
 }
 
 impl ConnectionTracker {
@@ -108,6 +110,19 @@ impl ConnectionTracker {
         if let Some(peer) = self.lock().peers.get_mut(&connection.remote_id()) {
             peer.went_silent = true;
         }
+    }
+
+    /// The connected peers that have not answered a dial for `timeout`, at an address that no connection uses.
+    ///
+    /// iroh sends dials only to the path that it has selected for a peer, and does not select again when the connection
+    /// with that path ends. So if a peer has crashed and returned at another address, it cannot be dialed until all of
+    /// its connections are closed.
+    pub fn dialed_at_old_address(&self, timeout: Duration) -> Vec<EndpointId> {
+        let is_affected = |peer: &Peer| {
+            let is_unanswered = peer.dialed_at.is_some_and(|at| at.elapsed() >= timeout);
+            is_unanswered && peer.is_connected() && !peer.uses_selected_path()
+        };
+        self.lock().peers.iter().filter(|(_, peer)| is_affected(peer)).map(|(id, _)| *id).collect()
     }
 
     /// All open connections.
@@ -168,6 +183,7 @@ impl ConnectionTracker {
         }
         let peer = peers.entry(id).or_default();
         peer.went_silent = false;
+        peer.dialed_at = None;
         peer.handles.retain(|link| open(link).is_some());
         if peer.handles.len() >= CONNECTIONS {
             // The monitor would not notice when an untracked connection is dead.
@@ -192,6 +208,11 @@ impl ConnectionTracker {
 impl Peer {
     fn is_connected(&self) -> bool {
         self.handles.iter().any(|link| open(link).is_some())
+    }
+
+    fn uses_selected_path(&self) -> bool {
+        let mut connections = self.handles.iter().filter_map(open);
+        connections.any(|connection| connection.paths().iter().any(|path| path.is_selected()))
     }
 }
 
@@ -227,10 +248,12 @@ impl EndpointHooks for ConnectionTracker {
         _: &'a [u8],
     ) -> BeforeConnectOutcome {
         if self.is_blocked(&to.id) {
-            BeforeConnectOutcome::Reject
-        } else {
-            BeforeConnectOutcome::Accept
+            return BeforeConnectOutcome::Reject;
         }
+        if let Some(peer) = self.lock().peers.get_mut(&to.id) {
+            peer.dialed_at.get_or_insert_with(Instant::now);
+        }
+        BeforeConnectOutcome::Accept
     }
 
     async fn after_handshake<'a>(&'a self, connection: &'a Connection) -> AfterHandshakeOutcome {
@@ -283,6 +306,24 @@ pub(super) mod tests {
         assert!(here.connect(address(&there), ALPN).await.is_err());
         let (_dialed, accepted) = tokio::join!(there.connect(address(&here), ALPN), accept());
         assert!(accepted.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_slow_answer_at_the_address_in_use_is_no_sign_of_an_old_address() {
+        let tracker = ConnectionTracker::default();
+        let (here, there) =
+            (endpoint(tracker.clone()).await, endpoint(ConnectionTracker::default()).await);
+        let address = EndpointAddr::new(there.id()).with_ip_addr(there.bound_sockets()[0]);
+        let accept = async { there.accept().await.unwrap().await.unwrap() };
+        let (connection, _accepted) = tokio::join!(here.connect(address, ALPN), accept);
+
+        // The peer does not accept this one.
+        let _dial = here.connect_with_opts(there.id(), ALPN, Default::default()).await.unwrap();
+        assert!(tracker.lock().peers[&there.id()].dialed_at.is_some());
+        assert_eq!(tracker.dialed_at_old_address(Duration::ZERO), []);
+
+        connection.unwrap().close(0_u32.into(), b"");
+        assert_eq!(tracker.dialed_at_old_address(Duration::ZERO), [], "nothing is left to close");
     }
 
     #[tokio::test]

@@ -1,7 +1,8 @@
 //! Reacts to changes of the network and to silent peers, long before their connections time out.
 //!
 //! The idle timeout is long, so that connections survive a Wi-Fi handover. A silent connection is closed early
-//! only if there is a reason to think that it is dead, or if nothing uses it.
+//! only if there is a reason to think that it is dead, or if nothing uses it. One that works is closed if it keeps
+//! iroh from dialing the peer at its new address.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -197,8 +198,12 @@ impl NetworkMonitor {
         let activity = |connection: &Connection| self.activity[&connection.stable_id()];
         // Two peers that dialed each other have two gossip connections, and only the one that this side dialed
         // follows a new address. If that one stayed open, only the peer would notice the loss, and it cannot dial.
-        let lost: HashSet<_> =
+        let mut lost: HashSet<_> =
             gossip().map(activity).filter(is_cut_off).map(|own| own.peer).collect();
+        for peer in tracker.dialed_at_old_address(ANSWER_TIMEOUT) {
+            tracing::debug!(peer = %peer.fmt_short(), "dials go to an old address; reconnecting");
+            lost.insert(peer);
+        }
         // When one peer stops answering, the cause may be our own network.
         let is_in_doubt = gossip().any(|connection| {
             activity(connection)

@@ -35,14 +35,23 @@ pub async fn held(gateway: &Gateway) -> Vec<String> {
     ids
 }
 
+/// Waits until the topic has exactly these events. Name all that it will have in the end, such as their authors' profiles.
 pub async fn becomes(gateway: &Gateway, expected: &[Event]) {
     let expected = events::ids(expected);
-    let mut last = Vec::new();
-    poll_until("the private topic's events are there", SOON, async || {
-        last = held(gateway).await;
-        (last == expected).then_some(())
-    })
-    .await;
+    let end = Instant::now() + SOON;
+    loop {
+        let found = held(gateway).await;
+        if found == expected {
+            return;
+        }
+
+        if Instant::now() >= end {
+            let missing = Vec::from_iter(expected.iter().filter(|id| !found.contains(id)));
+            let extra = Vec::from_iter(found.iter().filter(|id| !expected.contains(id)));
+            panic!("after {SOON:?}, the private topic lacks {missing:?}, and also has {extra:?}");
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }
 
 pub fn notes(count: usize, what: &str) -> Vec<Event> {

@@ -171,7 +171,8 @@ async fn other_answers_do_not_wait() {
 
     let in_den = answer_to(&writer.keys, &unknown());
     private_topics::publish(&gateway, std::slice::from_ref(&in_den)).await;
-    becomes(&gateway, &[in_den]).await;
+    // The author's public relay list follows her note into the topic.
+    becomes(&gateway, &[in_den, writer.list.clone()]).await;
     assert_eq!(waiting_in(&gateway, "sharing").await, [""; 0]);
 }
 

@@ -85,7 +85,8 @@ async fn connections_end_without_a_close_frame_at_shutdown() {
 
 /// A client that requests megabytes without reading them, so that a shutdown has something to wait for.
 pub(crate) async fn client_that_never_reads(gateway: &Gateway) -> RawClient {
-    let mut client = RawClient::connect(&gateway.url()).await;
+    // On `/`, the notes of a new author are deferred for some seconds, and a restore keeps those that still are.
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
     let keys = Keys::generate();
     for n in 0..40 {
         client.publish_accepted(&events::note(&keys, &format!("{n}{}", "x".repeat(60_000)))).await;

@@ -38,20 +38,18 @@ pub async fn held(gateway: &Gateway) -> Vec<String> {
 /// Waits until the topic has exactly these events. Name all that it will have in the end, such as their authors' profiles.
 pub async fn becomes(gateway: &Gateway, expected: &[Event]) {
     let expected = events::ids(expected);
-    let end = Instant::now() + SOON;
-    loop {
+    let mut last = Vec::new();
+    poll_until(&format!("the private topic has exactly {expected:?}"), SOON, async || {
         let found = held(gateway).await;
-        if found == expected {
-            return;
-        }
 
-        if Instant::now() >= end {
-            let missing = Vec::from_iter(expected.iter().filter(|id| !found.contains(id)));
-            let extra = Vec::from_iter(found.iter().filter(|id| !expected.contains(id)));
-            panic!("after {SOON:?}, the private topic lacks {missing:?}, and also has {extra:?}");
+        // After a timeout, the test's output shows what was there instead.
+        if found != last {
+            eprintln!("the private topic has {found:?}");
+            last = found;
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        (last == expected).then_some(())
+    })
+    .await;
 }
 
 pub fn notes(count: usize, what: &str) -> Vec<Event> {

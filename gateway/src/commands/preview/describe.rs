@@ -15,6 +15,10 @@ use crate::{
 
 const MAX_NAMED_VALUES: usize = 5;
 
+/// What a stream with `context` transfers beyond its filter.
+pub(super) const CONTEXT_GOES_ALONG: &str =
+    "profiles, answers and what they answer go along, also older ones";
+
 /// Like `the events of kind 1, until 2026-12-01 14:30 UTC (6 min ago)`.
 pub fn selection(filter: &Filter) -> String {
     // A new condition must not go unmentioned, so all fields are named.

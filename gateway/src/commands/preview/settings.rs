@@ -1,7 +1,7 @@
 //! Says what the tables of a configuration destroy or publish. No command previews an edit of the file or a flag of
 //! `run`, so each start and reload says this.
 
-use super::describe::{destination, past, relay_name, selection, source};
+use super::describe::{CONTEXT_GOES_ALONG, destination, past, relay_name, selection, source};
 use crate::{
     commands::format::{self, escaped, joined},
     config::Config,
@@ -65,6 +65,9 @@ fn of_stream(stream: &UpstreamConfig, private: &PrivateTopics) -> Vec<String> {
             past(stream.history_down()),
             destination(private, &stream.topics)
         ));
+    }
+    if stream.context && !lines.is_empty() {
+        lines.push(format!("in the stream {name}, {CONTEXT_GOES_ALONG}"));
     }
     lines
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{
     Counter, Irreversible, Preview, Previewed,
-    describe::{past, relay_name},
+    describe::{CONTEXT_GOES_ALONG, past, relay_name},
     destination,
     relays::{FETCHED_LISTS_STAY_PUBLIC, has_private, source},
     selection,
@@ -100,10 +100,7 @@ impl Irreversible for UpstreamAdd {
 
         Ok(preview
             .note_if(has_private(counter, &self.topics), FETCHED_LISTS_STAY_PUBLIC)
-            .note_if(
-                self.context,
-                "profiles, answers and what they answer go along, also older ones",
-            )
+            .note_if(self.context, CONTEXT_GOES_ALONG)
             .note_if(
                 filter.search.is_some(),
                 "a relay that does not know this search delivers more",
@@ -143,6 +140,7 @@ impl Irreversible for UpstreamEdit {
         if !new.direction.is_up() {
             let waiting = format!("not sent yet, and waiting until it sends again: {}", owed.all());
             return Ok(Preview::of(fetching)
+                .note_if(new.context, CONTEXT_GOES_ALONG)
                 .note_if(
                     old.direction.is_up(),
                     "what is written while it only receives is not sent later",
@@ -176,7 +174,8 @@ impl Irreversible for UpstreamEdit {
             is_reselected,
             "a wider filter or a longer history sends nothing older; `sync --direction up` does",
         )
-        .note_if(new.direction.is_down(), format!("it also {fetching}")))
+        .note_if(new.direction.is_down(), format!("it also {fetching}"))
+        .note_if(new.context, CONTEXT_GOES_ALONG))
     }
 }
 
@@ -211,7 +210,9 @@ impl Irreversible for UpstreamResume {
             self.name
         );
         let stream = counter.saved_streams().load(&self.name).await?;
-        Ok(Preview::of(action).events(counter.owed_by(&stream).await?.sent))
+        Ok(Preview::of(action)
+            .events(counter.owed_by(&stream).await?.sent)
+            .note_if(config.context, CONTEXT_GOES_ALONG))
     }
 }
 

@@ -341,6 +341,38 @@ async fn a_removed_stream_that_is_added_again_says_that_it_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_preview_of_a_stream_says_whether_context_goes_along() {
+    let gateway = with_notes(&Keys::generate()).await;
+    let mut table = Table::default();
+
+    for (name, flag, has_context) in [("plain", "", false), ("wide", "--context", true)] {
+        let relay = ScriptedRelay::start(Script::default()).await;
+        let add = format!("upstream add {} --name {name} --kinds 1 --topic town", relay.url());
+        let add = format!("{add} --direction both {flag}");
+        let mut said = vec![("add", stdout(&gateway, &format!("{add} --dry-run")).await)];
+        stdout(&gateway, &add).await;
+        stdout(&gateway, &format!("upstream pause {name}")).await;
+
+        for (row, line) in [
+            ("edit", format!("upstream edit {name} --kinds 1,20")),
+            ("edit to receive only", format!("upstream edit {name} --direction down")),
+            ("resume", format!("upstream resume {name}")),
+        ] {
+            said.push((row, stdout(&gateway, &format!("{line} --dry-run")).await));
+        }
+        let reloaded = super::output(&run(&gateway, "config reload").await);
+        let about_stream = reloaded.lines().filter(|line| line.contains(&format!("stream {name}")));
+        said.push(("reload", about_stream.collect()));
+
+        for (row, text) in said {
+            let is_right = !text.is_empty() && text.contains("go along") == has_context;
+            table.check(&format!("{name}: {row}"), is_right, "context only if it has any", text);
+        }
+    }
+    table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_on_a_stopped_gateway_applies_no_retention() {
     let builder = builder();
     let mut gateway = builder.clone().start().await;

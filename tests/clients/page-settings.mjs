@@ -15,7 +15,8 @@ await home.publish(ada, { kind: 10002, tags: relays.map(({ url }) => ["r", url])
 
 const profile = await browser.newContext();
 const pictures = [];
-await profile.route(/^https:/, (route) => (pictures.push(route.request().url()), route.abort()));
+const lake = { contentType: "image/svg+xml", body: '<svg xmlns="http://www.w3.org/2000/svg" width="300" height="200"/>' };
+await profile.route(/^https:/, (route) => (pictures.push(route.request().url()), route.fulfill(lake)));
 const page = await tab(profile, await home.run("open", "--print"), ada);
 const dialog = page.getByRole("dialog").last();
 const check = checker(page);
@@ -91,7 +92,9 @@ await check("pictures, by a click", async () => {
     await press(note(page, "the lake"), "Show pictures");
     await sees(dialog, "learn your IP address");
     assert.deepEqual(pictures, []);
-    await Promise.all([page.waitForRequest(picture), press(dialog, "Show pictures")]);
+    await press(dialog, "Show pictures");
+    const shown = note(page, "the lake").locator(`img[src="${picture}"]`);
+    assert.equal(await shown.evaluate((image) => image.decode().then(() => image.naturalWidth)), 300);
 
     await go(page, "Settings");
     await activate("Turn off: Pictures");
@@ -122,7 +125,10 @@ await check("start at login", async () => {
     const unit = join(folder, ".config/systemd/user/nostr-gateway.service");
     await go(page, "General");
     await activate("Turn on: Start at login");
-    await sees(dialog, "it keeps the flags --listen");
+    const hasSystemd = existsSync("/run/systemd/system");
+    await sees(dialog, hasSystemd ? "it keeps the flags --listen" : "Saved, but not in effect");
+    const state = page.locator(".setting", { hasText: "Start at login" }).locator(".badge");
+    assert.equal(await state.textContent(), hasSystemd ? "on" : "no effect");
     assert.ok(readFileSync(unit, "utf8").includes(`"--data-dir" "${join(folder, "home")}"`));
     await press(dialog, "Close");
     await press(page, "Turn off: Start at login");

@@ -78,10 +78,13 @@ impl Entry {
 
     /// Whether this text is an entry for another data directory.
     pub fn starts_other(&self, text: &str, data_dir: &Path) -> bool {
-        // The systems quote other characters in their own ways.
-        let path = data_dir.to_str().filter(|path| !path.contains(['%', '$', '"', '&', '<', '>']));
-        let end = if self.system == System::MacOs { '<' } else { '"' };
-        text.contains(MARK) && path.is_some_and(|path| !text.contains(&format!("{path}{end}")))
+        let path = data_dir.to_string_lossy();
+        let argument = match self.system {
+            System::Linux => unit_argument(&path),
+            System::MacOs => agent_string(&path),
+            System::Windows => script_word(&path),
+        };
+        text.contains(MARK) && !text.contains(&argument)
     }
 
     pub fn how_to_start(&self) -> String {
@@ -114,11 +117,18 @@ fn plain(path: &Path) -> Result<&str, String> {
 }
 
 /// Quotes as in systemd.service(5).
+fn unit_word(word: &str) -> String {
+    format!("\"{}\"", word.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%"))
+}
+
+/// systemd expands variables in arguments, but not in the path of the program.
+fn unit_argument(word: &str) -> String {
+    unit_word(word).replace('$', "$$")
+}
+
 fn unit(words: &[&str], flag_count: usize) -> String {
     let quote = |(index, word): (usize, &&str)| {
-        let word = word.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%");
-        // systemd expands variables in arguments, but not in the path of the program.
-        format!("\"{}\"", if index == 0 { word } else { word.replace('$', "$$") })
+        if index == 0 { unit_word(word) } else { unit_argument(word) }
     };
     let quoted = Vec::from_iter(words.iter().enumerate().map(quote));
     let start = quoted.join(" ");
@@ -132,27 +142,30 @@ fn unit(words: &[&str], flag_count: usize) -> String {
     format!("# {MARK}\n{}", lines.collect::<String>())
 }
 
+fn agent_string(text: &str) -> String {
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    format!("<string>{text}</string>\n")
+}
+
 fn agent(words: &[&str], log: &str) -> String {
-    let string = |text: &str| {
-        let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-        format!("<string>{text}</string>\n")
-    };
-    let mut own = words.iter().map(|word| "    ".to_owned() + &string(word)).collect::<String>();
+    let mut own =
+        words.iter().map(|word| "    ".to_owned() + &agent_string(word)).collect::<String>();
     own += &format!(
         "  </array>\n  <!-- {MARK} -->\n  <key>StandardErrorPath</key>\n  {}",
-        string(log)
+        agent_string(log)
     );
     AGENT.replace(AGENT_ARGUMENTS, &own)
 }
 
+fn script_word(word: &str) -> String {
+    // A backslash before the closing quote would escape it.
+    let backslashes = &word[word.trim_end_matches('\\').len()..];
+    format!("\"{}{backslashes}\"", word.replace('%', "%%"))
+}
+
 /// The gateway gets a minimized window, which shows its log and takes Ctrl-C. Code page 65001 is UTF-8.
 fn script(words: &[&str]) -> String {
-    let quote = |word: &&str| {
-        // A backslash before the closing quote would escape it.
-        let backslashes = &word[word.trim_end_matches('\\').len()..];
-        format!("\"{}{backslashes}\"", word.replace('%', "%%"))
-    };
-    let command = words.iter().map(quote).collect::<Vec<_>>().join(" ");
+    let command = words.iter().copied().map(script_word).collect::<Vec<_>>().join(" ");
     format!("@rem {MARK}\r\n@chcp 65001 >nul\r\n@start \"nostr-gateway\" /min {command}\r\n")
 }
 
@@ -218,9 +231,12 @@ mod tests {
     #[test]
     fn the_entry_of_another_data_directory_is_recognized() {
         for system in [System::Linux, System::MacOs, System::Windows] {
-            let text = text(system, "/bin/gateway", "/data/first").unwrap();
-            let is_other = |path| entry(system).starts_other(&text, Path::new(path));
-            assert_eq!(["/data/first", "/data", "/data/second"].map(is_other), [false, true, true]);
+            let paths = ["/data/first", "/data", "/first", "/data/second", "/R&D/100% $a"];
+            for own in paths {
+                let text = text(system, "/bin/gateway", own).unwrap();
+                let is_other = |path| entry(system).starts_other(&text, Path::new(path));
+                assert_eq!(paths.map(is_other), paths.map(|path| path != own), "{system:?} {own}");
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     config::{self, Flags, Loaded, SetBy, Sources},
     files::identity,
+    service_manager,
     upstream::relays::proxy_environment,
 };
 use entry::{Entry, MARK, System};
@@ -43,6 +44,8 @@ impl From<io::Error> for AutostartError {
 pub enum State {
     Off,
     On,
+    /// The entry is there, but systemd, which would read it, does not run on this machine.
+    WithoutSystemd,
     /// A user has one entry, and it starts the gateway of another data directory.
     OtherGateway,
 }
@@ -50,6 +53,8 @@ pub enum State {
 /// The entry of this user.
 pub struct Autostart {
     pub entry: Entry,
+    /// The entry is a unit, and no systemd runs. It is written all the same, for an image that is being built.
+    lacks_systemd: bool,
 }
 
 impl Autostart {
@@ -58,7 +63,10 @@ impl Autostart {
         let system =
             System::current().ok_or_else(|| failed("autostart needs Linux, macOS or Windows"))?;
         let user = BaseDirs::new().ok_or_else(|| failed("this user has no home directory"))?;
-        Ok(Self { entry: Entry::new(system, user.home_dir(), user.config_dir()) })
+        Ok(Self {
+            entry: Entry::new(system, user.home_dir(), user.config_dir()),
+            lacks_systemd: system == System::Linux && !service_manager::is_systemd_running(),
+        })
     }
 
     pub fn state(&self, data_dir: &Path) -> State {
@@ -69,10 +77,12 @@ impl Autostart {
         let is_enabled = self.entry.link.as_deref().is_none_or(Path::exists);
         if self.entry.starts_other(&text, &data_dir) {
             State::OtherGateway
-        } else if text.contains(MARK) && is_enabled {
-            State::On
-        } else {
+        } else if !text.contains(MARK) || !is_enabled {
             State::Off
+        } else if self.lacks_systemd {
+            State::WithoutSystemd
+        } else {
+            State::On
         }
     }
 
@@ -130,9 +140,6 @@ fn notes(sources: &Sources, loaded: &Loaded, flags: &[String]) -> Vec<String> {
         notes.push(format!(
             "{name} may not be set at login, and relays are then reached directly; set upstream_proxy.url"
         ));
-    }
-    if System::current() == Some(System::Linux) && !Path::new("/run/systemd/system").exists() {
-        notes.push("systemd is not running here; without it, this has no effect".to_owned());
     }
     if !flags.is_empty() {
         notes.push(format!(
@@ -220,6 +227,27 @@ fn remove(path: &Path) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(unix)]
+    #[test]
+    fn the_state_is_on_only_if_this_gateway_would_start() {
+        for (lacks_systemd, enabled) in [(false, State::On), (true, State::WithoutSystemd)] {
+            let home = tempfile::tempdir().unwrap();
+            let entry = Entry::new(System::Linux, home.path(), &home.path().join("config"));
+            let autostart = Autostart { entry, lacks_systemd };
+            let entry = &autostart.entry;
+            let own = Path::new("/own");
+            assert_eq!(autostart.state(own), State::Off);
+
+            let words = ["/gateway", "run", "--data-dir", "/own"].map(PathBuf::from);
+            enable(entry, &entry.text(&words, &[]).unwrap()).unwrap();
+            assert_eq!(autostart.state(own), enabled);
+            assert_eq!(autostart.state(Path::new("/other")), State::OtherGateway);
+
+            fs::remove_file(entry.link.as_ref().unwrap()).unwrap();
+            assert_eq!(autostart.state(own), State::Off);
+        }
+    }
 
     #[test]
     fn off_undoes_on_and_files_of_the_user_are_kept() {

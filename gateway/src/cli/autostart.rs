@@ -29,7 +29,8 @@ impl From<AutostartError> for Failure {
 
 pub(super) fn run(command: AutostartCommand, global: &GlobalArgs) -> Outcome {
     let autostart = Autostart::of_user()?;
-    if autostart.state(&super::session::data_dir(global)?) == State::OtherGateway {
+    let data_dir = super::session::data_dir(global)?;
+    if autostart.state(&data_dir) == State::OtherGateway {
         eprintln!(
             "warning: autostart has one entry; the gateway of another data directory had it, and loses it"
         );
@@ -41,8 +42,13 @@ pub(super) fn run(command: AutostartCommand, global: &GlobalArgs) -> Outcome {
             for note in autostart.turn_on(&sources(global)?)? {
                 eprintln!("{note}");
             }
-            let (file, start) = (entry.file.display(), entry.how_to_start());
-            print(&format!("wrote {file}\nthe gateway starts at login; to start it now, {start}\n"))
+
+            let effect = if autostart.state(&data_dir) == State::WithoutSystemd {
+                "systemd is not running here; without it, this has no effect".to_owned()
+            } else {
+                format!("the gateway starts at login; to start it now, {}", entry.how_to_start())
+            };
+            print(&format!("wrote {}\n{effect}\n", entry.file.display()))
         }
         AutostartCommand::Off => {
             if !autostart.turn_off()? {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{
     commands::{CommandError, CommandErrorKind},
-    config,
+    config, service_manager,
 };
 
 /// The exit code for an invalid command line or configuration, the same as clap's.
@@ -55,7 +55,7 @@ impl From<config::EditError> for Failure {
 /// Mentions the system service where it is installed.
 fn service_hint(data_dir: &Path) -> String {
     let service = Path::new(config::system::DATA_DIR);
-    if !service.exists() || !Path::new("/run/systemd/system").exists() {
+    if !service.exists() || !service_manager::is_systemd_running() {
         String::new()
     } else if data_dir == service {
         "; to start the system service: sudo systemctl start nostr-gateway".to_owned()

@@ -5,7 +5,7 @@ mod handover;
 #[cfg(unix)]
 mod notification;
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 pub use handover::{Handover, UnknownSocket};
 use tokio::time::MissedTickBehavior;
@@ -13,6 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between checks for a new status line, unless the watchdog needs a shorter one.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Whether the machine was booted with systemd, as sd_booted(3) tells.
+pub fn is_systemd_running() -> bool {
+    Path::new("/run/systemd/system").exists()
+}
 
 fn is_listening() -> bool {
     cfg!(unix) && std::env::var_os("NOTIFY_SOCKET").is_some()

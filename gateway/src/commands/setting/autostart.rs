@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
-    autostart::{Autostart, State},
+    autostart::{Autostart, AutostartError, State},
     commands::{Audited, Command, CommandError, Context},
     page::Role,
     tasks,
@@ -19,6 +19,7 @@ pub struct SetAutostart {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct AutostartChanged {
+    state: State,
     /// How the start at login may differ from this one.
     notes: Vec<String>,
 }
@@ -32,18 +33,15 @@ impl Command for SetAutostart {
         let (data_dir, on) = (gateway.data_dir.clone(), self.on);
         let change = move || {
             let autostart = Autostart::of_user()?;
-            if on {
-                return autostart.turn_on(&sources);
-            }
+            let notes = if on { autostart.turn_on(&sources)? } else { Vec::new() };
 
             // The entry of another gateway stays.
-            if autostart.state(&data_dir) != State::OtherGateway {
+            if !on && autostart.state(&data_dir) != State::OtherGateway {
                 autostart.turn_off()?;
             }
-            Ok(Vec::new())
+            Ok::<_, AutostartError>(AutostartChanged { state: autostart.state(&data_dir), notes })
         };
-        let notes = tasks::blocking(change).await?.map_err(CommandError::refused)?;
-        Ok(AutostartChanged { notes })
+        tasks::blocking(change).await?.map_err(CommandError::refused)
     }
 
     fn audit(&self, _: Option<&AutostartChanged>) -> Audited {

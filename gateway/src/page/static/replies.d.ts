@@ -107,8 +107,9 @@ declare namespace Reply {
 	};
 	type AutostartChanged = {
 		notes: Array<string>;
+		state: AutostartState;
 	};
-	type AutostartState = "off" | "on" | "other_gateway";
+	type AutostartState = "off" | "on" | "without_systemd" | "other_gateway";
 	type Brought = {
 		npub: string;
 		results: Array<unknown>;

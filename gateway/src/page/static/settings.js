@@ -20,18 +20,16 @@ import {
 	withCode,
 } from "./widgets.js";
 
-/** @type {(title: string, isOn: boolean, meaning: Child, control: Child) => HTMLElement} */
-const entry = (title, isOn, meaning, control) =>
-	h(
-		"div",
-		{ class: "setting" },
-		spread(h("div", {}, h("strong", {}, title), " ", badge(isOn ? "on" : "off", isOn ? "good" : "muted")), control),
-		muted(meaning),
-	);
+/** @param {boolean} isOn */
+const onOrOff = (isOn) => (isOn ? badge("on", "good") : badge("off", "muted"));
+
+/** @type {(title: string, state: HTMLElement, meaning: Child, control: Child) => HTMLElement} */
+const entry = (title, state, meaning, control) =>
+	h("div", { class: "setting" }, spread(h("div", {}, h("strong", {}, title), " ", state), control), muted(meaning));
 
 /** @type {(title: string, isOn: boolean, meaning: Child, turnOn: () => unknown, turnOff: () => unknown) => HTMLElement} */
 const switchEntry = (title, isOn, meaning, turnOn, turnOff) =>
-	entry(title, isOn, meaning, button(isOn ? "Turn off" : "Turn on", isOn ? turnOff : turnOn, { about: title }));
+	entry(title, onOrOff(isOn), meaning, button(isOn ? "Turn off" : "Turn on", isOn ? turnOff : turnOn, { about: title }));
 
 /** @type {(isOn: boolean, refresh: Refresh) => HTMLElement} */
 function outboxEntry(isOn, refresh) {
@@ -52,7 +50,7 @@ function outboxEntry(isOn, refresh) {
 function defaultTopicsEntry(topics, refresh) {
 	const none =
 		"What you write goes to no topic, unless a hashtag names one. The setting `topics.default` changes that.";
-	if (topics.length === 0) return entry("Default topics", false, withCode(none), false);
+	if (topics.length === 0) return entry("Default topics", onOrOff(false), withCode(none), false);
 
 	async function leave() {
 		await leaveDefaultTopics().finally(refresh);
@@ -66,30 +64,40 @@ function defaultTopicsEntry(topics, refresh) {
 			leave,
 		);
 	const meaning = ["What you write also goes to ", bdi(topics.join(", ")), ", whose members see your IP address."];
-	return entry("Default topics", true, meaning, button("Leave", ask, { about: "Default topics" }));
+	return entry("Default topics", onOrOff(true), meaning, button("Leave", ask, { about: "Default topics" }));
 }
 
 /** @type {(state: Reply.AutostartState, refresh: Refresh) => HTMLElement} */
 function autostartEntry(state, refresh) {
+	const title = "Start at login";
+	const noSystemd = "This machine does not run systemd, so nothing starts the gateway. Start it in another way.";
+
 	/** @param {boolean} on */
 	async function set(on) {
-		const { notes } = await command("autostart", { on });
+		const { state, notes } = await command("autostart", { on });
 		await refresh();
+		if (state === "without_systemd") return dialog("Saved, but not in effect", notice("warn", noSystemd));
 
-		const receipt = `Start at login is ${on ? "on" : "off"}`;
+		const receipt = `${title} is ${on ? "on" : "off"}`;
 		if (notes.length === 0) return toast(`${receipt}.`);
 		dialog(
 			receipt,
 			notes.map((note) => notice("warn", withCode(note), ".")),
 		);
 	}
+
+	if (state === "without_systemd") {
+		const turnOff = button("Turn off", () => set(false), { about: title });
+		return entry(title, badge("no effect", "warn"), noSystemd, turnOff);
+	}
+
 	const replace = () =>
 		confirm("Start this gateway instead?", "Another gateway starts at login now, and only one can.", "Replace it", () =>
 			set(true),
 		);
 	const turnOn = state === "other_gateway" ? replace : () => set(true);
 	const meaning = "Starts this gateway, as it runs now, whenever you log in to its machine.";
-	return switchEntry("Start at login", state === "on", meaning, turnOn, () => set(false));
+	return switchEntry(title, state === "on", meaning, turnOn, () => set(false));
 }
 
 /** @type {(names: [string, string | null], refresh: Refresh) => Child} */

@@ -1,6 +1,6 @@
 //! Tests that the unit of `autostart on` starts the gateway as it ran.
 
-use std::process::Command;
+use std::{path::Path, process::Command};
 
 use nostr_gateway_tests::{RawClient, ScriptedRelay, events, poll_until, scripted::Script};
 use nostr_sdk::Keys;
@@ -92,4 +92,15 @@ async fn flags_of_earlier_starts_and_other_gateways_are_not_kept() {
     home.run("autostart on").await;
     let saved = arguments(&home, "ExecStart");
     assert!(!saved.iter().any(|word| word.starts_with("--topic")), "{saved:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_at_login_is_promised_only_where_systemd_runs() {
+    let home = Home::create();
+    home.write_config(STANDARD_CONFIG, "standard");
+
+    let said = home.run("autostart on").await;
+    let has_systemd = Path::new("/run/systemd/system").exists();
+    assert_eq!(said.contains("the gateway starts at login"), has_systemd, "{said}");
+    assert_eq!(said.contains("no effect"), !has_systemd, "{said}");
 }

@@ -79,12 +79,14 @@ impl OwnerService {
 
         // A missing confirmation proves nothing: gossip has none, and a relay's answer can be lost.
         let mut may_be_elsewhere = !matches!(origin, Origin::Client { .. })
-            || store.has_relay_copies(stored.event.id).await?;
+            || store.has_relay_copies(stored.event.id).await?
+            || store.may_lack_receipts(stored.event.created_at).await?;
         for Report { standing, details } in reports {
             may_be_elsewhere |= match details {
                 Details::Topic(reach) => {
                     reach.neighbors > 0 || store.has_had_members(&reach.name).await?
                 }
+                Details::Stream(_) => !matches!(standing, Standing::NotSelected(_)),
                 _ => matches!(standing, Standing::Delivered | Standing::Unknown),
             };
         }
@@ -105,7 +107,8 @@ impl OwnerService {
     }
 
     /// The relays to which [`Self::send`] may send an event: those that the outbox would choose, unless they have it or
-    /// are about to get it. None for an event that is not an owner's, or not public.
+    /// are about to get it. None for an event that is not an owner's, or not public. Nor for a repost of a
+    /// deleted or hidden event: it has that text inside, and no one sees it here.
     pub(super) async fn relays_to_offer(
         &self,
         stored: &LocatedEvent,
@@ -115,6 +118,7 @@ impl OwnerService {
         if !store.owners().contains(&event.pubkey)
             || barred(stored).is_some()
             || !self.is_shown_to_relays(event.id).await?
+            || store.reposts_withdrawn_event(event).await?
         {
             return Ok(BTreeSet::new());
         }

@@ -3,7 +3,7 @@
 use nostr_gateway_tests::{
     Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, ReferenceRelay, events, poll_until,
 };
-use nostr_sdk::{Event, Keys};
+use nostr_sdk::{Event, JsonUtil, Keys};
 use serde_json::{Value, json};
 
 use crate::{GATEWAY, page_forms::Browser};
@@ -121,4 +121,80 @@ async fn a_deletion_is_offered_to_the_relay_that_got_its_note_by_a_sync() {
     assert_eq!(count(&scene.locate(&deletion).await["can_send_to"]), 2);
     scene.send(&deletion, &relay).await.unwrap();
     assert_eq!(ids_at(&relay).await, [deletion.id.to_hex()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repost_of_a_deleted_or_hidden_note_is_not_offered() {
+    let scene = Scene::start(GatewayBuilder::new(GATEWAY, "A").topics(&["town"])).await;
+    let mut client = RawClient::connect(&scene.gateway.topic_url("town")).await;
+    let deleted = scene.publish("town", 1, &[]).await;
+    let [hidden, hidden_unseen, shown, unseen] =
+        ["a", "b", "c", "d"].map(|text| events::note(&Keys::generate(), text));
+    for note in [&hidden, &shown] {
+        client.publish_accepted(note).await;
+    }
+
+    let mut reposts = Vec::new();
+    for (what, note, relays) in [
+        ("deleted", &deleted, 0),
+        ("hidden", &hidden, 0),
+        ("hidden, and not stored", &hidden_unseen, 0),
+        ("shown", &shown, 1),
+        ("not stored", &unseen, 1),
+    ] {
+        let tags: &[&[&str]] = &[&["e", &note.id.to_hex()]];
+        let repost = events::event(&scene.owner, 6, &note.as_json(), tags, events::now());
+        client.publish_accepted(&repost).await;
+        reposts.push((what, repost, relays));
+    }
+    scene.publish("town", 5, &[&["e", &deleted.id.to_hex()]]).await;
+    for note in [&hidden, &hidden_unseen] {
+        scene.gateway.command(&["hide", &note.id.to_hex()]).await.assert_success();
+    }
+
+    for (what, repost, relays) in &reposts {
+        assert_eq!(count(&scene.locate(repost).await["can_send_to"]), *relays, "{what}");
+        assert_eq!(scene.send(repost, &scene.own_relay).await.is_ok(), *relays > 0, "{what}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_note_that_a_relay_has_got_is_only_here() {
+    let scene = Scene::start(GatewayBuilder::new(GATEWAY, "A").topics(&["town"])).await;
+    let (relay, gateway) = (ReferenceRelay::start(&[]).await, &scene.gateway);
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+    let is_only_here = async |note| scene.locate(note).await["fate"]["is_only_here"] == true;
+
+    // `sync` keeps no receipts for others than owners.
+    let synced = events::note(&Keys::generate(), "by a guest");
+    client.publish_accepted(&synced).await;
+    assert!(is_only_here(&synced).await);
+    let sync = ["sync", &relay.url(), "--direction", "up", "--filter", r#"{"kinds":[1]}"#];
+    gateway.command(&sync).await.assert_success();
+    assert!(!is_only_here(&synced).await);
+
+    // A stream keeps only 100 at a time, and its position is gone with it.
+    let later = events::now() + 10;
+    let notes = Vec::from_iter(
+        (0..150).map(|n| events::event(&scene.owner, 1, &format!("{n}"), &[], later)),
+    );
+    for note in &notes {
+        client.publish_accepted(note).await;
+    }
+    assert!(is_only_here(&notes[149]).await);
+    let add = format!("upstream add {} --name out --direction up --history all", relay.url());
+    gateway.command(&Vec::from_iter(add.split(' '))).await.assert_success();
+    poll_until("the stream has sent all", REPLY_TIMEOUT, async || {
+        (gateway.stream("out").await["sent"].as_u64() >= Some(150)).then_some(())
+    })
+    .await;
+    gateway.command_after_edit(&["upstream", "remove", "out"]).await.assert_success();
+    for note in &notes {
+        let is_elsewhere = async || (!is_only_here(note).await).then_some(());
+        poll_until("the stream has saved its last answers", REPLY_TIMEOUT, is_elsewhere).await;
+    }
+
+    let unsent = events::event(&scene.owner, 1, "afterwards", &[], later + 1);
+    client.publish_accepted(&unsent).await;
+    assert!(is_only_here(&unsent).await);
 }

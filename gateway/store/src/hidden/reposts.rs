@@ -2,7 +2,7 @@
 
 use nostr_gateway_pipeline::{StoreError, hiding::Hide, moderation::RuleList};
 use nostr_gateway_protocol::{
-    EventId,
+    Event, EventId,
     embedded::{REPOST_KINDS, originals},
 };
 use rusqlite::{Connection, OptionalExtension};
@@ -21,6 +21,23 @@ pub(crate) struct Repost {
 }
 
 impl Store {
+    /// Whether this is a repost of an event that is hidden here, or that someone has asked to delete.
+    ///
+    /// # Errors
+    /// When the database cannot be read.
+    pub async fn reposts_withdrawn_event(&self, event: &Event) -> Result<bool, StoreError> {
+        let ids = originals(event);
+        self.query(move |connection| {
+            for id in &ids {
+                if is_withdrawn(connection, id)? {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        })
+        .await
+    }
+
     /// The stored and held reposts that show an event, also inside another repost. Blocks, but not the writer.
     pub(crate) fn reposts_of(&self, id: EventId) -> Result<Vec<Repost>, StoreError> {
         let (reply, result) = crossbeam_channel::bounded(1);
@@ -59,6 +76,19 @@ impl Store {
             Ok(0)
         });
         updated.map(drop)
+    }
+}
+
+fn is_withdrawn(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
+    match event_rows::row_of(connection, id)? {
+        Some(row) => {
+            connection.prepare_cached("SELECT 1 FROM hidden WHERE event = ?1")?.exists([row])
+        }
+        None => {
+            let sql = "SELECT 1 FROM deleted_ids WHERE id = ?1 \
+                       UNION ALL SELECT 1 FROM hidden_ids WHERE id = ?1";
+            connection.prepare_cached(sql)?.exists([id.0])
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use nostr_gateway_pipeline::{
     origin::relay_name,
     refetch::{Entry, Source},
     upstream_store::{
-        AuthorsByRelay, EarlierReading, MAX_CURSORS, MAX_SPANS, QueryPartId, Reading, Receipt,
+        AuthorsByRelay, EarlierReading, MAX_CURSORS, MAX_SPANS, QueryPartId, Reading, Receipts,
         SavedLimit, StreamRelay, UpstreamStore,
     },
 };
@@ -252,16 +252,10 @@ impl UpstreamStore for UpstreamTables {
     fn save_receipts(
         &self,
         url: Arc<str>,
-        receipts: Vec<Receipt>,
+        receipts: Receipts,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
-        let sql = "REPLACE INTO deliveries (id, channel, target, state, detail) \
-                   VALUES (?1, 'stream', ?2, iif(?3 IS NULL, 'delivered', 'failed'), coalesce(?3, ''))";
         let saved = self.0.change(move |connection, _| {
-            let mut insert = connection.prepare_cached(sql)?;
-            receipts
-                .iter()
-                .map(|Receipt { id, refusal }| insert.execute((id.0, &*url, refusal)))
-                .sum()
+            crate::owners::receipts::save(connection, &url, &receipts)
         });
         Box::pin(async move { saved.await.map(drop) })
     }

@@ -363,8 +363,7 @@ struct SyncRun<'r> {
     tasks: &'r Tasks,
     client: &'r Connection,
     source: &'r IntakeSource,
-    /// Sent events that are not recorded yet, each with whether it is an owner's.
-    accepted: &'r Mutex<Vec<(EventId, bool)>>,
+    accepted: &'r Mutex<publish::Accepted>,
 }
 
 impl SyncRun<'_> {

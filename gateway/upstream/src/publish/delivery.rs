@@ -2,12 +2,12 @@
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    EventReader, LogEntry, Receipt, Seq, StoreError,
+    EventReader, LogEntry, Receipt, Receipts, Seq, StoreError,
     context::{OUTDATED, is_outdated},
     origin::is_from_client,
     sending::PublishSelection,
 };
-use nostr_gateway_protocol::EventId;
+use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::clock::unix_now;
 use tokio::task::coop::unconstrained;
 
@@ -49,7 +49,7 @@ impl RelayPublisher {
             };
             let result = client.send(&outgoing, look_up).await;
             if seq > 0 && is_from_client(&outgoing.origin) && !client.rules_out(&outgoing) {
-                record_receipt(&mut receipts.lock(), outgoing.event.id, &result);
+                record_receipt(&mut receipts.lock(), &outgoing.event, &result);
             }
             (seq, result)
         }))
@@ -69,13 +69,15 @@ async fn is_in_log(
 }
 
 /// Records the relay's answer if it is final.
-fn record_receipt(receipts: &mut Vec<Receipt>, id: EventId, result: &SendResult) {
+fn record_receipt(receipts: &mut Receipts, event: &Event, result: &SendResult) {
     let refusal = match result {
         SendResult::Accepted { .. } => None,
         SendResult::Refused { text, .. } => Some(text.clone()),
         SendResult::Withheld(_) | SendResult::Later { .. } => return,
     };
-    if receipts.len() < MAX_RECEIPTS {
-        receipts.push(Receipt { id, refusal });
+    if receipts.kept.len() < MAX_RECEIPTS {
+        receipts.kept.push(Receipt { id: event.id, refusal });
+    } else {
+        receipts.leave_out(event);
     }
 }

@@ -161,9 +161,19 @@ impl Irreversible for OwnerRemove {
         }
         counter.core()?.rights.check(RightsChange::Revoke(Right::Owner(self.key)))?;
 
+        let streams = counter.configured_streams()?;
+        let has_timeline =
+            streams.iter().any(|stream| stream.is_timeline() && stream.follow.contains(&self.key));
+        let events = counter.all(by_author(self.key), None).await?;
+
         Ok(Preview::of(format!("lets retention and storage.max_bytes remove the events of {npub}"))
-            .events(counter.all(by_author(self.key), None).await?)
-            .note("the key of their inbox, if they have one, is deleted"))
+            .events(events)
+            .note("the key of their inbox, if they have one, is deleted")
+            .note_if(events.unsent > 0, "their events that wait are still sent")
+            .note_if(
+                has_timeline,
+                "the timeline goes on fetching the people they follow, until it is turned off",
+            ))
     }
 }
 

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::{
     clock::unix_now,
     commands::{
+        backup,
         format::{joined, size},
         preview::{EventCount, Preview, unsent_note},
     },
@@ -50,6 +51,9 @@ pub(super) fn of_change(key: &str, before: &Config, after: &Loaded, database: Da
             preview.notes.extend(new_audiences(before, &after.config, &private));
         }
         preview.notes.extend(effect_of(key, before, &after.config));
+        if key == "storage.daily_backups" {
+            preview.notes.extend(pruned_backups(after));
+        }
         preview.notes.extend(meaning_of(key));
         preview.notes.extend(over_budget(key, new.as_u64(), || forecast(after)));
     }
@@ -158,17 +162,24 @@ fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
         "storage.max_refusals" if after.storage.max_refusals < before.storage.max_refusals => {
             "the next start deletes the recorded refusals beyond that"
         }
-        "storage.daily_backups"
-            if (1..before.storage.daily_backups).contains(&after.storage.daily_backups) =>
-        {
-            "after the next daily backup, the oldest ones beyond that number are deleted"
-        }
         "files.others_bytes" if after.files.others_bytes < before.files.others_bytes => {
             "the next start evicts the files of other members beyond that; 0 keeps none"
         }
         _ => return None,
     };
     Some(text.to_owned())
+}
+
+/// The files decide, and not the former setting: they stay while daily backups are off.
+fn pruned_backups(Loaded { config, data_dir, .. }: &Loaded) -> Option<String> {
+    // The next backup is one of those that are kept.
+    let kept = config.storage.daily_backups.checked_sub(1)?;
+    let files = backup::daily_files(&backup::folder(data_dir).ok()?).ok()?.len() as u64;
+
+    let pruned = files.saturating_sub(kept);
+    (pruned > 0).then(|| {
+        format!("the next daily backup deletes {pruned} of the {files} earlier ones for good, the oldest first")
+    })
 }
 
 fn over_budget(

@@ -48,7 +48,8 @@ function limitForm([inEffect, next], refresh) {
 	function save({ limit }) {
 		// Without a unit, a limit would be bytes.
 		if (/^[\d.,\s]+$/.test(limit) && Number(limit) !== 0) throw new Error("Add a unit, like 500 MB or 5 GB.");
-		return askToSet("Change the disk limit?", "storage.max_bytes", limit || "0", "Saved the limit.", refresh);
+		const title = Number(limit) === 0 ? "Remove the disk limit?" : "Change the disk limit?";
+		return askToSet(title, "storage.max_bytes", limit || "0", "Saved the limit.", refresh);
 	}
 	return [
 		p(`Limit: ${describe(next)}.`),
@@ -79,8 +80,8 @@ function keyAdvice(keyFile, secrets) {
 	);
 }
 
-/** @type {(days: number, refresh: Refresh) => Child} */
-function dailyForm(days, refresh) {
+/** @type {(state: [number, boolean], refresh: Refresh) => Child} */
+function dailyForm([days, hasFiles], refresh) {
 	const options = [...new Set([...OFFERED_DAYS, days])].map((count) => [
 		String(count),
 		count > 0 ? `On; keep ${count}` : "Off",
@@ -90,8 +91,7 @@ function dailyForm(days, refresh) {
 	function save({ days: chosen }) {
 		const key = "storage.daily_backups";
 		const receipt = `Daily backups are ${chosen === "0" ? "off" : "on"}.`;
-		const deletesSome = chosen !== "0" && Number(chosen) < days;
-		if (deletesSome) return askToSet("Keep fewer backups?", key, chosen, receipt, refresh);
+		if (hasFiles && chosen !== "0") return askToSet(`Keep ${chosen} daily backups?`, key, chosen, receipt, refresh);
 		return saveSetting(key, chosen, receipt).then(refresh);
 	}
 	return form([select("Daily backups", "days", options, String(days))], "Save", save, "");
@@ -118,7 +118,7 @@ export function view({ refresh }) {
 	const used = region((/** @type {string} */ text) => p(text));
 	const limit = region((/** @type {number[]} */ limits) => limitForm(limits, refresh));
 	const budgets = region(budgetTables);
-	const daily = region((/** @type {number} */ days) => dailyForm(days, refresh));
+	const daily = region((/** @type {[number, boolean]} */ state) => dailyForm(state, refresh));
 	const files = region((/** @type {[string, string[]]} */ [folder, names]) => [
 		names.length > 0 && p(`${plural(names.length, "daily backup")}; the newest is `, code(names[0]), "."),
 		muted(
@@ -146,7 +146,7 @@ export function view({ refresh }) {
 
 			const settings = await command("settings");
 			limit.show([settings.max_bytes, settings.next_max_bytes]);
-			daily.show(settings.daily_backups);
+			daily.show([settings.daily_backups, settings.daily_files.length > 0]);
 			files.show([settings.backup_folder, settings.daily_files]);
 			key.show([settings.key_file, status.secrets]);
 		},

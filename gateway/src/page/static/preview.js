@@ -8,7 +8,7 @@ import { confirm, messageOf, p, stack, withCode } from "./widgets.js";
  */
 export async function preview(name, fields) {
 	const { lines } = await command("preview", { request: { command: name, ...fields } });
-	return stack(lines.map((line) => p(withCode(`${messageOf(line)}.`))));
+	return stack(lines.map((line) => p(withCode(messageOf(line).replace(/\.?$/, ".")))));
 }
 
 /**

@@ -118,7 +118,8 @@ export function view(context) {
 
 	/** @param {string[]} keys */
 	function setOwners(keys) {
-		if (keys.length === 0) fill(list, muted("Turn on your timeline to see notes here."));
+		if (keys.length === 0)
+			fill(list, muted("There is no owner. Once there is one, the notes of the people they follow appear here."));
 		if (keys.join() === owners.join()) return;
 		owners = keys;
 		appliedLists = "";

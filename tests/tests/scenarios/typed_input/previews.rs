@@ -373,6 +373,24 @@ async fn each_preview_of_a_stream_says_whether_context_goes_along() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_preview_of_daily_backups_counts_those_that_go_although_they_were_off() {
+    let gateway = builder().start().await;
+    let folder = gateway.data_dir().join("backups");
+    fs::create_dir_all(&folder).unwrap();
+    for day in 1..=5 {
+        fs::write(folder.join(format!("daily-2020-01-0{day}.backup")), "").unwrap();
+    }
+
+    for (kept, deleted) in [(3, Some(3)), (5, Some(1)), (6, None)] {
+        let line = format!("config set storage.daily_backups {kept} --dry-run");
+        let said = stdout(&gateway, &line).await;
+        let warning = deleted.map(|count| format!("deletes {count} of the 5 earlier ones"));
+        assert_eq!(said.contains("earlier ones"), warning.is_some(), "{said}");
+        assert!(warning.is_none_or(|warning| said.contains(&warning)), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_on_a_stopped_gateway_applies_no_retention() {
     let builder = builder();
     let mut gateway = builder.clone().start().await;

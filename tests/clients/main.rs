@@ -186,6 +186,7 @@ const LIBRARIES: &[Library] = &[
             "a bridge of one hashtag",
             "the card and the drawing",
             "editing, with a preview",
+            "an open form, and a change in the terminal",
             "what waits, and removal",
         ]],
         configure: identity,

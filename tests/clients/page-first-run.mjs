@@ -88,9 +88,13 @@ await check("leaving the topic that a bridge uses", async () => {
     await page.getByLabel("Topic", { exact: true }).fill("global");
     await page.getByLabel("Your public key").fill(npub(ada));
     await page.getByLabel("Leave").check();
+    const owners = async () => JSON.parse(await gateway.run("owner", "list", "--json")).owners.length;
     await press(page, "Preview the bridge");
+    await sees(page, "Add this bridge?");
+    assert.equal(await owners(), 0);
     await press(page, "Add the bridge");
     await page.getByRole("heading", { name: "global", level: 1 }).waitFor();
+    assert.equal(await owners(), 1);
 
     const { id } = await publishAt(gateway.url, ada, { content: "not for global" });
     assert.deepEqual(JSON.parse(await gateway.run("where", id, "--json")).topics, []);
@@ -162,6 +166,14 @@ await check("editing, with a preview", async () => {
     assert.deepEqual(config.filter, { "#t": ["cats"], authors: [getPublicKey(cleo)], kinds: [1] });
 });
 
+await check("an open form, and a change in the terminal", async () => {
+    await press(page, "Edit");
+    await dialog.getByLabel("Only these hashtags").fill("kittens");
+    await gateway.run("upstream", "edit", "127.0.0.1", "--history", "7d");
+    await press(dialog, "Preview");
+    await sees(dialog, "has changed since the form was opened");
+});
+
 await check("what waits, and removal", async () => {
     await page.keyboard.press("Escape");
     await press(page, "Pause");
@@ -182,9 +194,6 @@ await check("what waits, and removal", async () => {
     await dialog.getByLabel("Earlier events").selectOption("all");
     await press(dialog, "Preview");
     await press(dialog, "Add the bridge");
-    await sees(dialog, "paused, like the earlier stream of this name");
-    await press(dialog, "Close");
-    await press(page, "Resume");
     await sees(page, /^1 new/);
     assert.deepEqual(await contentsAt(gateway.url, { "#t": ["dogs"] }), ["a dog"]);
 });

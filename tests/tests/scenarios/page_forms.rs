@@ -3,15 +3,17 @@
 use std::fs;
 
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, ReferenceRelay, events,
+    Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, ReferenceRelay, events,
     http::{self, Response},
+    poll_until,
 };
-use nostr_sdk::Keys;
+use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
 use crate::GATEWAY;
 
 /// A signed-in browser.
+#[derive(Clone)]
 pub struct Browser {
     address: String,
     cookie: String,
@@ -145,4 +147,56 @@ async fn the_page_changes_no_setting_that_names_files_or_gives_access() {
         }
     }
     assert_eq!(fs::read_to_string(gateway.config_file()).unwrap(), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_browser_gets_no_token_of_a_streams_url() {
+    let relay = ReferenceRelay::start(&[]).await;
+    let url = format!("{}?token=opensesame", relay.url());
+    let stream = format!("[[upstream]]\nname = 'paid'\nurls = ['{url}']\ndirection = 'both'");
+    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).table(&stream).start().await;
+    let note = events::note(&Keys::generate(), "hello");
+    RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&note).await;
+
+    let page = Browser::sign_in(&gateway).await;
+    let anonymous = Browser { cookie: String::new(), key: String::new(), ..page.clone() };
+    let locate = json!({ "command": "owner", "request": { "action": "where", "id": note.id } });
+    for reply in [
+        anonymous.post("overview", &json!({})).await,
+        page.post("overview", &json!({})).await,
+        page.post("command", &locate).await,
+    ] {
+        assert!(reply.body.contains("?…") && !reply.body.contains("opensesame"), "{}", reply.body);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bridge_that_the_page_adds_again_sends_only_what_its_form_says() {
+    let relay = ReferenceRelay::start(&[]).await;
+    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    let page = Browser::sign_in(&gateway).await;
+    let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+    let [first, between, last] =
+        ["first", "between", "last"].map(|text| events::note(&Keys::generate(), text));
+    let at_relay = async || RawClient::connect(&relay.url()).await.stored_ids(&[json!({})]).await;
+    let arrives = async |note: &Event| {
+        let has_it = async || at_relay().await.contains(&note.id.to_hex()).then_some(());
+        poll_until("the bridge sends the note", REPLY_TIMEOUT, has_it).await;
+    };
+
+    let add = json!({
+        "command": "upstream_add", "url": relay.url(), "topics": ["town"], "direction": "up", "history": "none"
+    });
+    let added = page.run(add.clone()).await;
+    client.publish_accepted(&first).await;
+    arrives(&first).await;
+    page.run(json!({ "command": "upstream_remove", "name": added["name"] })).await;
+    client.publish_accepted(&between).await;
+
+    let preview = page.run(json!({ "command": "preview", "request": add })).await;
+    assert!(!preview.to_string().contains("removed stream"), "{preview}");
+    page.run(add).await;
+    client.publish_accepted(&last).await;
+    arrives(&last).await;
+    assert!(!at_relay().await.contains(&between.id.to_hex()));
 }

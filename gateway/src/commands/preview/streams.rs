@@ -38,8 +38,10 @@ async fn earlier_stream(
     counter: &Counter<'_>,
 ) -> Result<SendingStream, CommandError> {
     let taken = counter.configured_streams()?.into_iter().map(|stream| stream.name);
-    let name =
-        add.name.clone().unwrap_or(crate::config::free_stream_name(&add.normal_url()?, taken));
+    let name = add
+        .chosen_name(counter)
+        .await?
+        .unwrap_or(crate::config::free_stream_name(&add.normal_url()?, taken));
     Ok(counter.saved_streams().load(&name).await?)
 }
 

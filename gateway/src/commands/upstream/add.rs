@@ -11,13 +11,14 @@ use url::Url;
 
 use super::{earlier_streams::EarlierStreams, page_rights::is_simple_text, probe::RelayProbe};
 use crate::{
+    audit::Actor,
     commands::{
         Audited, Command, CommandError, Context, arguments, config_file, events,
         format::{escaped, joined},
         key_or_peer::check_not_secret,
         topic,
     },
-    config::{ConfigFile, Sources, stream_warning},
+    config::{ConfigFile, Sources, free_stream_name, stream_warning},
     page::Role,
     pipeline::budget::BudgetConfig,
     protocol::{Filter, PublicKey, TopicName, input, normal_url},
@@ -133,6 +134,18 @@ impl UpstreamAdd {
         Ok(())
     }
 
+    /// The page's form has no name, so there a new stream gets one that has not been used. It then inherits nothing
+    /// from a removed stream, and does only what the form says.
+    pub async fn chosen_name(&self, gateway: &Context) -> Result<Option<String>, CommandError> {
+        if self.name.is_some() || gateway.actor != Actor::Page {
+            return Ok(self.name.clone());
+        }
+
+        let configured = gateway.configured_streams()?.into_iter().map(|stream| stream.name);
+        let earlier = EarlierStreams::load(&gateway.store).await?.names();
+        Ok(Some(free_stream_name(&self.normal_url()?, configured.chain(earlier))))
+    }
+
     pub fn whole_filter(&self) -> Result<Filter, CommandError> {
         stream_filter(self.filter.as_deref(), &self.kinds, self.direction)
     }
@@ -246,7 +259,8 @@ impl Command for UpstreamAdd {
     }
 
     async fn run(&self, gateway: &Context) -> Result<StreamAdded, CommandError> {
-        let (found, add) = (UpstreamTry(self.clone()).run(gateway).await?, self.clone());
+        let found = UpstreamTry(self.clone()).run(gateway).await?;
+        let add = Self { name: self.chosen_name(gateway).await?, ..self.clone() };
         config_file::change(gateway, move |sources| add.edit(sources, found, true)).await
     }
 

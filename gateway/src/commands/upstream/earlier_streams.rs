@@ -25,6 +25,10 @@ impl EarlierStreams {
         Ok(Self { paused, sending })
     }
 
+    pub fn names(self) -> impl Iterator<Item = String> {
+        self.paused.into_iter().chain(self.sending)
+    }
+
     /// The warnings for a new stream of this name.
     pub fn inherited_by(&self, name: &str, direction: Direction) -> Vec<String> {
         let mut warnings = Vec::new();

@@ -1,5 +1,5 @@
 // The form that adds or changes a bridge. Nothing is sent before the user has seen the preview.
-import { command } from "./api.js";
+import { command, request } from "./api.js";
 import { h } from "./dom.js";
 import { bech32, publicKey } from "./keys.js";
 import { kindName } from "./kinds.js";
@@ -139,8 +139,8 @@ function showReceipt(title, warnings) {
 	);
 }
 
-/** @type {(request: object, added: () => unknown, prepare?: () => unknown) => Promise<void>} */
-export async function askToAdd(request, added, prepare) {
+/** @type {(bridge: object, added: () => unknown, prepare?: () => unknown) => Promise<void>} */
+export async function askToAdd(bridge, added, prepare) {
 	/** @param {object} fields */
 	async function add(fields) {
 		await prepare?.();
@@ -150,13 +150,13 @@ export async function askToAdd(request, added, prepare) {
 	}
 
 	const addOrAsk = () =>
-		add(request).catch((error) => {
+		add(bridge).catch((error) => {
 			if (!error.message.startsWith("cannot connect")) throw error;
 			const why = `${messageOf(error).replace(/; check the URL.*/, "")}.`;
-			confirm("The relay does not answer", why, "Add it anyway", () => add({ ...request, force: true }));
+			confirm("The relay does not answer", why, "Add it anyway", () => add({ ...bridge, force: true }));
 		});
 
-	const effects = [await preview("upstream_add", request), muted("The relay learns your IP address.")];
+	const effects = [await preview("upstream_add", bridge), muted("The relay learns your IP address.")];
 	confirm("Add this bridge?", effects, "Add the bridge", addOrAsk, [], "Back");
 }
 
@@ -181,8 +181,18 @@ export function addBridge(overview, refresh) {
 	);
 }
 
+/** @param {StreamSettings} bridge As the form shows it. Saving that would undo what was changed elsewhere. */
+async function requireUnchanged(bridge) {
+	const { streams = [] } = await request("overview");
+	const latest = streams.find(({ name }) => name === bridge.name);
+	if (JSON.stringify(latest) !== JSON.stringify(bridge))
+		throw new Error("This bridge has changed since the form was opened. Cancel, and press Edit again.");
+}
+
 /** @type {(bridge: StreamSettings, refresh: Refresh) => void} */
-export function editBridge({ name, relays: [relay], direction, history, filter }, refresh) {
+export function editBridge(bridge, refresh) {
+	const { name, direction, history, filter } = bridge;
+	const [relay] = bridge.relays;
 	const selection = selectionFields(filter ?? {});
 	const histories = [["", `As it is${history ? ` (${history})` : ""}`], ...HISTORIES];
 	const fields = [
@@ -192,18 +202,23 @@ export function editBridge({ name, relays: [relay], direction, history, filter }
 	];
 
 	openForm(`Edit ${name}`, fields, async (values, close) => {
-		const request = {
+		if (values.url !== relay && values.url.includes("…"))
+			throw new Error("The page does not know what follows the “?”. Type the whole address.");
+
+		await requireUnchanged(bridge);
+		const edit = {
 			name,
 			urls: values.url === relay ? [] : [values.url],
 			direction: values.direction,
 			history: values.history || undefined,
 			filter: JSON.stringify(selection.read(values)),
 		};
-		const effects = await preview("upstream_edit", request);
+		const effects = await preview("upstream_edit", edit);
 		if (!effects.hasChildNodes()) throw new Error("The bridge has these settings already.");
 
 		async function save() {
-			const { warnings } = await command("upstream_edit", request);
+			await requireUnchanged(bridge);
+			const { warnings } = await command("upstream_edit", edit);
 			close();
 			await refresh();
 			showReceipt(`Changed the bridge ${name}`, warnings);

@@ -53,7 +53,9 @@ export async function joinTopic(topic, refresh, entered = openTopic(refresh)) {
 
 /** Fails if what the user writes would still go to one of them. */
 export async function leaveDefaultTopics() {
-	const { kept } = await command("topic_leave_defaults");
-	if (kept.length > 0)
-		throw new Error(`A bridge uses ${kept.join(", ")}, so it stays a default topic. Remove that bridge first.`);
+	const { kept, left } = await command("topic_leave_defaults");
+	if (kept.length === 0) return;
+
+	const done = left.length > 0 ? `Left ${left.join(", ")}. ` : "";
+	throw new Error(`${done}A bridge uses ${kept.join(", ")}, so it stays a default topic. Remove that bridge first.`);
 }

@@ -79,10 +79,8 @@ function bridgePurpose({ overview }) {
 		verb: "Preview the bridge",
 		fields: panel(bridge.elements),
 		async run(values, { addOwner, leave, finish }) {
-			// The preview counts the owner's notes.
-			const request = bridge.read(values);
-			await addOwner();
-			await askToAdd(request, () => finish(topicAddress(values.topic)), leave);
+			const prepare = () => leave().then(addOwner);
+			await askToAdd(bridge.read(values), () => finish(topicAddress(values.topic)), prepare);
 		},
 	};
 }

@@ -88,14 +88,19 @@ await check("warnings and other kinds", async () => {
     await home.publish(cleo, { kind: 30023, content: "It needs a levain.", tags: [["d", "a"], ["title", "Sourdough"]] });
     await home.publish(cleo, { kind: 1068, content: "Tea?", tags: [["option", "a", "Green"], ["option", "b", "Black"]] });
     await home.publish(eve, { kind: 1111, content: "My levain died." });
+    const plain = await home.publish(eve, { content: "the gardener helped" });
+    await home.publish(cleo, { kind: 6, tags: [["e", plain.id], ["content-warning", "the ending"]] });
+    await sees(page, "Content warning: the ending");
     await sees(note(page, "answering"), "behind a content warning");
     await sees(note(page, "quoting"), "Content warning: a spoiler");
     await sees(note(page, "Tea?"), "○ Green");
     await sees(note(page, "Sourdough"), "article");
-    assert.doesNotMatch(await page.locator("main").innerHTML(), /butler/);
+    assert.doesNotMatch(await page.locator("main").innerHTML(), /butler|gardener/);
     await assertLayout(page, "kinds");
     await note(page, "quoting").getByText("Content warning").click();
     await sees(page, "the butler did it");
+    await page.getByText("Content warning: the ending").click();
+    await sees(page, "the gardener helped");
 
     await go(page, "Following");
     await page.getByLabel("Search notes").fill("levain");

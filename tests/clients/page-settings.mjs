@@ -1,6 +1,6 @@
 // The page's settings, and the fate of the user's own notes, with which the outbox has to do.
 import assert from "node:assert/strict";
-import { existsSync, readFileSync, readdirSync } from "node:fs";
+import { existsSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { npubEncode } from "nostr-tools/nip19";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
@@ -96,9 +96,14 @@ await check("pictures, by a click", async () => {
     const shown = note(page, "the lake").locator(`img[src="${picture}"]`);
     assert.equal(await shown.evaluate((image) => image.decode().then(() => image.naturalWidth)), 300);
 
+    // Another tab stops loading them, too.
+    const other = await tab(profile, `${home.page}#/timeline`);
+    await note(other, "the lake").locator(".picture").waitFor();
     await go(page, "Settings");
     await activate("Turn off: Pictures");
     await page.getByRole("button", { name: "Turn on: Pictures" }).waitFor();
+    await note(other, "the lake").getByRole("button", { name: "Show pictures" }).waitFor();
+    await other.close();
     assert.match(configured(), /page_pictures = false/);
 });
 
@@ -165,6 +170,15 @@ await check("daily backups", async () => {
     await activate("Save");
     await sees(page, /daily backups?; the newest is/);
     await sees(page, readdirSync(backups).sort().at(-1));
+
+    await page.getByLabel("Daily backups").selectOption("Off");
+    await activate("Save");
+    await sees(page, "Daily backups are off.");
+    for (const day of [1, 2, 3]) writeFileSync(join(backups, `daily-2020-01-0${day}.backup`), "");
+    await page.reload();
+    await page.getByLabel("Daily backups").selectOption("On; keep 3");
+    await activate("Save");
+    await sees(dialog, /deletes \d of the \d earlier ones/);
 });
 
 await check("without an extension", async () => {

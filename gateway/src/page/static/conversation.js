@@ -11,7 +11,7 @@ import { plural } from "./format.js";
 import { isHex } from "./keys.js";
 import { CHAT, COMMENT, NOTE_KINDS, REPOST_KINDS } from "./kinds.js";
 import { askToModerate } from "./moderate.js";
-import { labelOf, noteItem } from "./notes.js";
+import { behindWarning, labelOf, noteItem } from "./notes.js";
 import { ownControls } from "./own.js";
 import { closeOnBack } from "./place.js";
 import { markRead } from "./unread.js";
@@ -288,9 +288,9 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 	/** @type {DrawEvent} */
 	function repostItem(event) {
 		const id = event.tags.find(([tag, value]) => tag === "e" && isHex(value))?.[1];
-		const below = id ? embedded.whole(id, "Reposted") : muted("Reposted a note that is not here");
+		const original = () => (id ? embedded.whole(id, "Reposted") : muted("Reposted a note that is not here"));
 		return noteItem(event, {
-			below: [below, h("div", { class: "controls" }, ownControls(place, event, false))],
+			below: [behindWarning(event, original), h("div", { class: "controls" }, ownControls(place, event, false))],
 			hasText: false,
 			hasAuthorLink: !name,
 		});

@@ -24,6 +24,8 @@ let about = { name: "nostr-gateway", description: "" };
 let sessionProblem = "";
 /** The release that has served this page. */
 let version = "";
+/** @type {boolean | undefined} Whether pictures were on when this page was served. */
+let pictures;
 let lastUpdate = 0;
 let timer = 0;
 
@@ -178,6 +180,10 @@ async function update(isPeriodic = false) {
 		// The views of a new release would not fit the modules that are loaded already.
 		version ||= latest.status?.version ?? "";
 		if (latest.status && latest.status.version !== version) location.reload();
+
+		// The page's security policy names the allowed pictures. Another tab or the terminal may have changed that.
+		pictures ??= latest.pictures;
+		if (latest.pictures !== undefined && latest.pictures !== pictures) location.reload();
 	} catch (error) {
 		failure = error;
 	}
@@ -202,7 +208,9 @@ async function update(isPeriodic = false) {
 	if (number !== lastUpdate) return;
 	health.show(failure instanceof Unreachable ? ["bad", "not reachable"] : healthOf(listed));
 	alerts.show(alertsOf(failure));
-	if (!document.hidden) timer = window.setTimeout(update, UPDATE_MS, true);
+
+	// A hidden tab rests, unless it must learn that pictures are turned off.
+	if (!document.hidden || pictures) timer = window.setTimeout(update, UPDATE_MS, true);
 }
 
 /** Uses the token of `nostr-gateway open`, if the address has one, and removes it from the history. */

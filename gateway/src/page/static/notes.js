@@ -51,22 +51,28 @@ export const openText = (event) => (warningOf(event) === undefined ? event.conte
 export const labelOf = (event) => cut(openText(event), 30);
 
 /**
- * An event's title and text. Behind a content warning they are created when it is unfolded, so no picture loads before.
- * @type {(event: NostrEvent, openNote?: OpenNote, isPrivate?: boolean, attached?: () => Child) => Child}
+ * Behind a content warning, the body is created when it is unfolded, so no picture loads before.
+ * @type {(event: NostrEvent, body: () => Child) => Child}
  */
-export function bodyOf(event, openNote, isPrivate, attached) {
-	const title = event.kind !== NOTE && tagValue(event.tags, "title");
-	const body = () => [
-		title && h("strong", { class: "content", dir: "auto" }, cut(title, MAX_TITLE_CHARS)),
-		noteText(textOf(event), openNote, event.tags, isPrivate),
-		attached?.(),
-	];
-
+export function behindWarning(event, body) {
 	const warning = warningOf(event);
 	if (warning === undefined) return body();
 	const folded = disclosure(["Content warning", warning && [": ", bdi(cut(warning, MAX_TITLE_CHARS))]]);
 	folded.addEventListener("toggle", () => folded.append(h("div", { class: "stack" }, body())), { once: true });
 	return folded;
+}
+
+/**
+ * An event's title and text.
+ * @type {(event: NostrEvent, openNote?: OpenNote, isPrivate?: boolean, attached?: () => Child) => Child}
+ */
+export function bodyOf(event, openNote, isPrivate, attached) {
+	const title = event.kind !== NOTE && tagValue(event.tags, "title");
+	return behindWarning(event, () => [
+		title && h("strong", { class: "content", dir: "auto" }, cut(title, MAX_TITLE_CHARS)),
+		noteText(textOf(event), openNote, event.tags, isPrivate),
+		attached?.(),
+	]);
 }
 
 /** @type {(event: NostrEvent, parts?: NoteParts) => HTMLElement} */

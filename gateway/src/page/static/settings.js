@@ -29,7 +29,12 @@ const entry = (title, state, meaning, control) =>
 
 /** @type {(title: string, isOn: boolean, meaning: Child, turnOn: () => unknown, turnOff: () => unknown) => HTMLElement} */
 const switchEntry = (title, isOn, meaning, turnOn, turnOff) =>
-	entry(title, onOrOff(isOn), meaning, button(isOn ? "Turn off" : "Turn on", isOn ? turnOff : turnOn, { about: title }));
+	entry(
+		title,
+		onOrOff(isOn),
+		meaning,
+		button(isOn ? "Turn off" : "Turn on", isOn ? turnOff : turnOn, { about: title }),
+	);
 
 /** @type {(isOn: boolean, refresh: Refresh) => HTMLElement} */
 function outboxEntry(isOn, refresh) {

@@ -195,6 +195,8 @@ await check("what waits, and removal", async () => {
     await press(dialog, "Preview");
     await press(dialog, "Add the bridge");
     await sees(page, /^1 new/);
+    await press(page, "Remove");
+    await sees(dialog, "The events that it has brought stay");
     assert.deepEqual(await contentsAt(gateway.url, { "#t": ["dogs"] }), ["a dog"]);
 });
 

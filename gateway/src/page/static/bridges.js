@@ -20,6 +20,7 @@ import {
 	messageOf,
 	muted,
 	notice,
+	p,
 	row,
 	signInNotice,
 	stack,
@@ -105,7 +106,7 @@ function controlsOf(bridge, { state }, refresh) {
 		afterPreview("Resume", "upstream_resume", { name }, () => command("upstream_resume", { name }).then(refresh));
 
 	async function remove() {
-		const effects = stack("The events that it has brought stay.", await preview("upstream_remove", { name }));
+		const effects = stack(p("The events that it has brought stay."), await preview("upstream_remove", { name }));
 		confirm(`Remove the bridge ${name}?`, effects, "Remove", async () => {
 			await command("upstream_remove", { name });
 			toast(`Removed the bridge ${name}.`);

@@ -131,7 +131,7 @@ impl Page {
         })?;
         let is_long = role == Role::Operator && name == "command";
         let body = read(body, if is_long { MAX_COMMAND_BYTES } else { MAX_BODY_BYTES }).await?;
-        let mut value = match name {
+        let value = match name {
             "sign-in" => return self.sign_in(head.headers, &body).await,
             "sign-out" => self.sign_out(head.headers).await?,
             "overview" => self.overview(role).await?,
@@ -145,7 +145,6 @@ impl Page {
             "test-note" => tools::test_note()?,
             _ => return Err(Failure::not_found()),
         };
-        tokens::mask(&mut value, &self.reload.in_effect().upstream);
         Ok(responses::json(StatusCode::OK, &value))
     }
 

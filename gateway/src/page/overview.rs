@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
 
-use super::{Page, Role, commands, responses::Failure};
+use super::{Page, Role, commands, responses::Failure, tokens};
 use crate::{
     clock::unix_now,
     commands::{topic::public_defaults, upstream::is_for_page},
@@ -51,7 +51,7 @@ impl Page {
         let rooms = Vec::from_iter(rooms);
 
         let config = self.reload.in_effect();
-        Ok(json!({
+        let mut overview = json!({
             "role": role,
             "now": unix_now(),
             "status": commands::status(&self.gateway).await?,
@@ -63,7 +63,12 @@ impl Page {
             "clients": self.clients.get(),
             "rooms": rooms,
             "streams": Vec::from_iter(config.upstream.iter().map(|stream| describe(stream, role))),
-        }))
+        });
+
+        if role != Role::Operator {
+            tokens::remove(&mut overview, &config.upstream);
+        }
+        Ok(overview)
     }
 }
 

@@ -1,26 +1,27 @@
-//! Keeps the tokens in the URLs of streams out of what a browser gets.
+//! Keeps the tokens in the URLs of streams from a browser that is not signed in. One that is edits these URLs.
 
 use serde_json::Value;
 
-use crate::{protocol::normal_url, upstream::UpstreamConfig};
+use crate::{commands::preview::relay_name, protocol::normal_url, upstream::UpstreamConfig};
 
-/// Replaces the query of each stream's URL by `…`, wherever a reply has that URL.
-pub(super) fn mask(reply: &mut Value, streams: &[UpstreamConfig]) {
-    let written = streams
-        .iter()
-        .flat_map(|stream| stream.urls.iter().chain(&stream.discover).chain(&stream.fallback));
-    let mut urls = Vec::from_iter(
-        written
-            .filter(|url| url.contains('?'))
-            .flat_map(|url| [Some(url.clone()), normal_url(url)])
-            .flatten(),
-    );
+/// Cuts each stream's URL down to its host and port, wherever a reply has it.
+pub(super) fn remove(reply: &mut Value, streams: &[UpstreamConfig]) {
+    let mut urls = Vec::new();
+    for stream in streams {
+        for url in stream.urls.iter().chain(&stream.discover).chain(&stream.fallback) {
+            urls.push(url.clone());
+            urls.extend(normal_url(url));
+        }
+    }
 
     // One URL may be the beginning of another, whose end would then stay.
     urls.sort_by_key(|url| std::cmp::Reverse(url.len()));
     for url in &urls {
-        if let Some((address, _)) = url.split_once('?') {
-            replace(reply, url, &format!("{address}?…"));
+        // A mere slash at the end is also the beginning of every path at that host.
+        if let Ok(name) = relay_name(url)
+            && name != url.trim_end_matches('/')
+        {
+            replace(reply, url, &name);
         }
     }
 }
@@ -41,13 +42,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_form_of_a_url_keeps_its_query() {
-        let urls = ["wss://a?key=1", "wss://a?key=12", "wss://b/inbox"];
+    fn no_form_of_a_url_keeps_its_path_or_query() {
+        let urls = ["wss://a?key=1", "wss://a?key=12", "wss://b:81/key"];
         let stream = serde_json::from_str(&json!({ "name": "a", "urls": urls }).to_string());
         let mut reply = json!({ "urls": urls, "all": [{ "text": "wss://a/?key=12 is down" }] });
 
-        mask(&mut reply, &[stream.unwrap()]);
-        let urls = ["wss://a?…", "wss://a?…", "wss://b/inbox"];
-        assert_eq!(reply, json!({ "urls": urls, "all": [{ "text": "wss://a/?… is down" }] }));
+        remove(&mut reply, &[stream.unwrap()]);
+        let urls = ["wss://a", "wss://a", "wss://b:81"];
+        assert_eq!(reply, json!({ "urls": urls, "all": [{ "text": "wss://a is down" }] }));
     }
 }

@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use crate::GATEWAY;
 
 /// A signed-in browser.
-#[derive(Clone)]
 pub struct Browser {
     address: String,
     cookie: String,
@@ -150,24 +149,19 @@ async fn the_page_changes_no_setting_that_names_files_or_gives_access() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_browser_gets_no_token_of_a_streams_url() {
+async fn only_a_signed_in_browser_gets_the_token_of_a_streams_url() {
     let relay = ReferenceRelay::start(&[]).await;
-    let url = format!("{}?token=opensesame", relay.url());
+    let url = format!("{}/sesame?token=sesame", relay.url().trim_end_matches('/'));
     let stream = format!("[[upstream]]\nname = 'paid'\nurls = ['{url}']\ndirection = 'both'");
-    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).table(&stream).start().await;
-    let note = events::note(&Keys::generate(), "hello");
-    RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&note).await;
+    let gateway = GatewayBuilder::new(GATEWAY, "A").table(&stream).start().await;
 
     let page = Browser::sign_in(&gateway).await;
-    let anonymous = Browser { cookie: String::new(), key: String::new(), ..page.clone() };
-    let locate = json!({ "command": "owner", "request": { "action": "where", "id": note.id } });
-    for reply in [
-        anonymous.post("overview", &json!({})).await,
-        page.post("overview", &json!({})).await,
-        page.post("command", &locate).await,
-    ] {
-        assert!(reply.body.contains("?…") && !reply.body.contains("opensesame"), "{}", reply.body);
-    }
+    let overview = page.post("overview", &json!({})).await.body;
+    assert!(overview.contains(&url), "{overview}");
+
+    page.sign_out().await;
+    let overview = page.post("overview", &json!({})).await.body;
+    assert!(overview.contains("paid") && !overview.contains("sesame"), "{overview}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -202,9 +202,6 @@ export function editBridge(bridge, refresh) {
 	];
 
 	openForm(`Edit ${name}`, fields, async (values, close) => {
-		if (values.url !== relay && values.url.includes("…"))
-			throw new Error("The page does not know what follows the “?”. Type the whole address.");
-
 		await requireUnchanged(bridge);
 		const edit = {
 			name,

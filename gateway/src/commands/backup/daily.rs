@@ -166,11 +166,26 @@ pub fn daily_files(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Keeps so many daily backups up to today's. Later dates show a wrong clock, then or now, so such files are
-/// neither counted nor deleted. Blocks.
+/// Later dates show a wrong clock, then or now, so such files are neither counted nor deleted. Blocks.
+fn files_until(folder: &Path, today: &str) -> io::Result<Vec<String>> {
+    let mut names = daily_files(folder)?;
+    names.retain(|name| name.as_str() <= today);
+    Ok(names)
+}
+
+/// How many daily backups count for the limit now. Blocks.
+///
+/// # Errors
+/// When the folder cannot be read.
+pub fn count_daily_files(folder: &Path) -> io::Result<u64> {
+    Ok(files_until(folder, &name_at(unix_now()))?.len() as u64)
+}
+
+/// Keeps so many daily backups up to today's. Blocks.
 fn prune(folder: &Path, today: &str, max_files: u64) -> io::Result<()> {
-    let until_today = daily_files(folder)?.into_iter().filter(|name| name.as_str() <= today);
-    let mut excess = until_today.skip(usize::try_from(max_files).unwrap_or(usize::MAX));
+    let mut excess = files_until(folder, today)?
+        .into_iter()
+        .skip(usize::try_from(max_files).unwrap_or(usize::MAX));
     excess.try_for_each(|name| fs::remove_file(folder.join(name)))
 }
 

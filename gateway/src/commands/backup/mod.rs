@@ -23,7 +23,7 @@ use crate::{
     store::backup::{self, BackupError, CONFIGURATION},
     tasks,
 };
-pub use daily::{DailyBackups, daily_files};
+pub use daily::{DailyBackups, count_daily_files, daily_files};
 use files::KEY;
 pub use files::PLUGINS;
 pub use restore::Restore;

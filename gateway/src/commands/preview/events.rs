@@ -169,7 +169,7 @@ impl Irreversible for OwnerRemove {
         Ok(Preview::of(format!("lets retention and storage.max_bytes remove the events of {npub}"))
             .events(events)
             .note("the key of their inbox, if they have one, is deleted")
-            .note_if(events.unsent > 0, "their events that wait are still sent")
+            .note_if(events.unsent > 0, "their pending events are still sent")
             .note_if(
                 has_timeline,
                 "the timeline goes on fetching the people they follow, until it is turned off",

@@ -33,6 +33,11 @@ pub fn effects(config: &Config, private: &PrivateTopics) -> Vec<String> {
             "storage.max_bytes deletes events for good: beyond {size}{ANYWHERE}; {HOW_TO_COUNT}"
         ));
     }
+    if let kept @ 1.. = config.storage.daily_backups {
+        lines.push(format!(
+            "storage.daily_backups deletes daily backups for good: beyond the newest {kept}"
+        ));
+    }
 
     for (index, route) in config.route.iter().enumerate() {
         let topics = destination(private, &route.topics);

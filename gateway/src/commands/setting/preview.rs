@@ -170,11 +170,11 @@ fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// The files decide, and not the former setting: they stay while daily backups are off.
+/// Counts the files, because they stay while daily backups are off.
 fn pruned_backups(Loaded { config, data_dir, .. }: &Loaded) -> Option<String> {
     // The next backup is one of those that are kept.
     let kept = config.storage.daily_backups.checked_sub(1)?;
-    let files = backup::daily_files(&backup::folder(data_dir).ok()?).ok()?.len() as u64;
+    let files = backup::count_daily_files(&backup::folder(data_dir).ok()?).ok()?;
 
     let pruned = files.saturating_sub(kept);
     (pruned > 0).then(|| {

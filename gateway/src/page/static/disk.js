@@ -91,7 +91,8 @@ function dailyForm([days, hasFiles], refresh) {
 	function save({ days: chosen }) {
 		const key = "storage.daily_backups";
 		const receipt = `Daily backups are ${chosen === "0" ? "off" : "on"}.`;
-		if (hasFiles && chosen !== "0") return askToSet(`Keep ${chosen} daily backups?`, key, chosen, receipt, refresh);
+		const question = `Keep ${plural(Number(chosen), "daily backup")}?`;
+		if (hasFiles && chosen !== "0") return askToSet(question, key, chosen, receipt, refresh);
 		return saveSetting(key, chosen, receipt).then(refresh);
 	}
 	return form([select("Daily backups", "days", options, String(days))], "Save", save, "");

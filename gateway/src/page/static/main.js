@@ -24,8 +24,8 @@ let about = { name: "nostr-gateway", description: "" };
 let sessionProblem = "";
 /** The release that has served this page. */
 let version = "";
-/** @type {boolean | undefined} Whether pictures were on when this page was served. */
-let pictures;
+/** Whether pictures have been on since this page was loaded. */
+let hasPictures = false;
 let lastUpdate = 0;
 let timer = 0;
 
@@ -181,9 +181,9 @@ async function update(isPeriodic = false) {
 		version ||= latest.status?.version ?? "";
 		if (latest.status && latest.status.version !== version) location.reload();
 
-		// The page's security policy names the allowed pictures. Another tab or the terminal may have changed that.
-		pictures ??= latest.pictures;
-		if (latest.pictures !== undefined && latest.pictures !== pictures) location.reload();
+		// Another tab or the terminal has turned pictures off. A reload brings the security policy that forbids them.
+		hasPictures ||= latest.pictures === true;
+		if (hasPictures && latest.pictures === false) location.reload();
 	} catch (error) {
 		failure = error;
 	}
@@ -209,8 +209,8 @@ async function update(isPeriodic = false) {
 	health.show(failure instanceof Unreachable ? ["bad", "not reachable"] : healthOf(listed));
 	alerts.show(alertsOf(failure));
 
-	// A hidden tab rests, unless it must learn that pictures are turned off.
-	if (!document.hidden || pictures) timer = window.setTimeout(update, UPDATE_MS, true);
+	// A hidden tab stops asking, unless it must learn that pictures are turned off.
+	if (!document.hidden || hasPictures) timer = window.setTimeout(update, UPDATE_MS, true);
 }
 
 /** Uses the token of `nostr-gateway open`, if the address has one, and removes it from the history. */

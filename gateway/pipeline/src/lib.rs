@@ -132,5 +132,5 @@ pub use store_traits::{
     Removal, Scope, Seq, Span, TopicIds, Write, WriteOutcome,
 };
 pub use target::{SharingRule, Target};
-pub use upstream_store::{Receipt, Receipts, StreamRelay, UpstreamStore};
+pub use upstream_store::{Receipt, StreamRelay, UpstreamStore};
 pub use viewer::{Identity, Relation, Role, Viewer};

@@ -37,24 +37,6 @@ pub struct Receipt {
     pub refusal: Option<String>,
 }
 
-/// The answers of one relay since the last save. Their table is small, so a sender may leave some out.
-#[derive(Debug, Default)]
-pub struct Receipts {
-    pub kept: Vec<Receipt>,
-    /// The creation time of the newest event that was left out. Up to then, a missing receipt proves nothing.
-    pub left_out_until: Option<u64>,
-}
-
-impl Receipts {
-    pub fn leave_out(&mut self, event: &Event) {
-        self.left_out_until = self.left_out_until.max(Some(event.created_at));
-    }
-
-    pub const fn is_empty(&self) -> bool {
-        self.kept.is_empty() && self.left_out_until.is_none()
-    }
-}
-
 /// A limit that a relay has shown without announcing it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedLimit {
@@ -117,7 +99,7 @@ pub trait UpstreamStore: Send + Sync + 'static {
     fn save_receipts(
         &self,
         url: Arc<str>,
-        receipts: Receipts,
+        receipts: Vec<Receipt>,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Loads the limits of a relay. Some may have expired.

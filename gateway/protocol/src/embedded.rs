@@ -42,6 +42,14 @@ pub fn originals(event: &Event) -> Vec<EventId> {
     ids
 }
 
+/// Those of these events that the repost has whole.
+pub fn copies(event: &Event) -> Vec<Event> {
+    if !REPOST_KINDS.contains(&event.kind) {
+        return Vec::new();
+    }
+    events(event).filter_map(|inner| Event::parse(&inner.to_string()).ok()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

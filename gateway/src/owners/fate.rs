@@ -80,7 +80,8 @@ impl OwnerService {
         // A missing confirmation proves nothing: gossip has none, and a relay's answer can be lost.
         let mut may_be_elsewhere = !matches!(origin, Origin::Client { .. })
             || store.has_relay_copies(stored.event.id).await?
-            || store.may_lack_receipts(stored.event.created_at).await?;
+            || (!stored.placement.audience.is_private()
+                && store.may_have_sent_unrecorded(stored.event.created_at).await?);
         for Report { standing, details } in reports {
             may_be_elsewhere |= match details {
                 Details::Topic(reach) => {
@@ -118,7 +119,7 @@ impl OwnerService {
         if !store.owners().contains(&event.pubkey)
             || barred(stored).is_some()
             || !self.is_shown_to_relays(event.id).await?
-            || store.reposts_withdrawn_event(event).await?
+            || store.reposts_withdrawn_event(event.clone()).await?
         {
             return Ok(BTreeSet::new());
         }

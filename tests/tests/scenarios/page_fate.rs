@@ -128,6 +128,7 @@ async fn a_repost_of_a_deleted_or_hidden_note_is_not_offered() {
     let scene = Scene::start(GatewayBuilder::new(GATEWAY, "A").topics(&["town"])).await;
     let mut client = RawClient::connect(&scene.gateway.topic_url("town")).await;
     let deleted = scene.publish("town", 1, &[]).await;
+    let article = scene.publish("town", 30_023, &[&["d", "bread"]]).await;
     let [hidden, hidden_unseen, shown, unseen] =
         ["a", "b", "c", "d"].map(|text| events::note(&Keys::generate(), text));
     for note in [&hidden, &shown] {
@@ -137,6 +138,7 @@ async fn a_repost_of_a_deleted_or_hidden_note_is_not_offered() {
     let mut reposts = Vec::new();
     for (what, note, relays) in [
         ("deleted", &deleted, 0),
+        ("deleted by its address", &article, 0),
         ("hidden", &hidden, 0),
         ("hidden, and not stored", &hidden_unseen, 0),
         ("shown", &shown, 1),
@@ -147,7 +149,11 @@ async fn a_repost_of_a_deleted_or_hidden_note_is_not_offered() {
         client.publish_accepted(&repost).await;
         reposts.push((what, repost, relays));
     }
-    scene.publish("town", 5, &[&["e", &deleted.id.to_hex()]]).await;
+
+    // The owner cannot delete the note of someone else.
+    let address = format!("30023:{}:bread", scene.owner.public_key());
+    let (own, foreign) = (deleted.id.to_hex(), unseen.id.to_hex());
+    scene.publish("town", 5, &[&["e", &own], &["a", &address], &["e", &foreign]]).await;
     for note in [&hidden, &hidden_unseen] {
         scene.gateway.command(&["hide", &note.id.to_hex()]).await.assert_success();
     }
@@ -159,42 +165,77 @@ async fn a_repost_of_a_deleted_or_hidden_note_is_not_offered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_note_that_a_relay_has_got_is_only_here() {
+async fn no_note_is_only_here_that_a_relay_may_have_got_without_a_record() {
+    for way in ["sync", "removed stream", "replaced relay", "restore"] {
+        let scene = Scene::start(GatewayBuilder::new(GATEWAY, "A").topics(&["town"])).await;
+        let run = async |line: &str| {
+            scene
+                .gateway
+                .command_after_edit(&Vec::from_iter(line.split(' ')))
+                .await
+                .assert_success();
+        };
+        let is_only_here = async |note: &Event| {
+            let line = ["where", &note.id.to_hex(), "--json"];
+            scene.gateway.command_after_edit(&line).await.json()["fate"]["is_only_here"] == true
+        };
+
+        // `sync` saves no answers for others than owners.
+        let note = events::note(&Keys::generate(), "by a guest");
+        let mut client = RawClient::connect(&scene.gateway.topic_url("town")).await;
+        client.publish_accepted(&note).await;
+        run("topic create den --private").await;
+        let private = scene.publish("den", 1, &[]).await;
+        assert!(is_only_here(&note).await, "{way}");
+
+        let (relay, other) = (ReferenceRelay::start(&[]).await, ReferenceRelay::start(&[]).await);
+        let add = format!("upstream add {} --name out --direction up", relay.url());
+        match way {
+            "sync" => run(&format!("sync {} --direction up", relay.url())).await,
+            "removed stream" => {
+                run(&add).await;
+                run("upstream remove out").await;
+            }
+            "replaced relay" => {
+                run(&add).await;
+                run(&format!("upstream edit out --url {}", other.url())).await;
+            }
+            _ => {
+                let file = scene.gateway.data_dir().with_file_name("backup").display().to_string();
+                run(&format!("backup {file}")).await;
+                run(&format!("restore {file} --force")).await;
+            }
+        }
+
+        assert!(!is_only_here(&note).await, "{way}");
+        assert!(is_only_here(&private).await, "{way}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_deletion_of_each_note_is_offered_to_the_relay_of_a_removed_bridge() {
     let scene = Scene::start(GatewayBuilder::new(GATEWAY, "A").topics(&["town"])).await;
     let (relay, gateway) = (ReferenceRelay::start(&[]).await, &scene.gateway);
+
+    // A stream saves only 100 answers at a time for others.
     let mut client = RawClient::connect(&gateway.topic_url("town")).await;
-    let is_only_here = async |note| scene.locate(note).await["fate"]["is_only_here"] == true;
-
-    // `sync` keeps no receipts for others than owners.
-    let synced = events::note(&Keys::generate(), "by a guest");
-    client.publish_accepted(&synced).await;
-    assert!(is_only_here(&synced).await);
-    let sync = ["sync", &relay.url(), "--direction", "up", "--filter", r#"{"kinds":[1]}"#];
-    gateway.command(&sync).await.assert_success();
-    assert!(!is_only_here(&synced).await);
-
-    // A stream keeps only 100 at a time, and its position is gone with it.
-    let later = events::now() + 10;
-    let notes = Vec::from_iter(
-        (0..150).map(|n| events::event(&scene.owner, 1, &format!("{n}"), &[], later)),
-    );
+    let note = |number| events::note(&scene.owner, &format!("note {number}"));
+    let notes = Vec::from_iter((0..250).map(note));
     for note in &notes {
         client.publish_accepted(note).await;
     }
-    assert!(is_only_here(&notes[149]).await);
-    let add = format!("upstream add {} --name out --direction up --history all", relay.url());
+    let add =
+        format!("upstream add {} --name out --direction up --kinds 1 --history all", relay.url());
     gateway.command(&Vec::from_iter(add.split(' '))).await.assert_success();
-    poll_until("the stream has sent all", REPLY_TIMEOUT, async || {
-        (gateway.stream("out").await["sent"].as_u64() >= Some(150)).then_some(())
-    })
-    .await;
+    let has_sent_all = async || (gateway.stream("out").await["sent"] == 250).then_some(());
+    poll_until("the stream has sent all", REPLY_TIMEOUT, has_sent_all).await;
     gateway.command_after_edit(&["upstream", "remove", "out"]).await.assert_success();
-    for note in &notes {
-        let is_elsewhere = async || (!is_only_here(note).await).then_some(());
-        poll_until("the stream has saved its last answers", REPLY_TIMEOUT, is_elsewhere).await;
-    }
 
-    let unsent = events::event(&scene.owner, 1, "afterwards", &[], later + 1);
-    client.publish_accepted(&unsent).await;
-    assert!(is_only_here(&unsent).await);
+    for note in &notes {
+        let is_known =
+            async || (count(&scene.locate(note).await["fate"]["delivered"]) == 1).then_some(());
+        poll_until("the stream has saved the answer", REPLY_TIMEOUT, is_known).await;
+    }
+    let deletion = scene.publish("town", 5, &[&["e", &notes[249].id.to_hex()]]).await;
+    assert_eq!(count(&scene.locate(&deletion).await["can_send_to"]), 2);
 }

@@ -107,6 +107,9 @@ pub trait SendStore: Send + Sync + 'static {
     /// Saves their records, and the cursors of new relays. The other cursors belong to their senders.
     fn save_streams(&self, streams: Vec<SendingStream>) -> BoxFuture<'_, Result<(), StoreError>>;
 
+    /// Records that relays may have, or may now get, any event written so far, without a record of that.
+    fn expect_unrecorded(&self) -> BoxFuture<'_, Result<(), StoreError>>;
+
     /// Records which plugins check a stream's events; `None` for all. After a change, what the others have rejected
     /// is kept back.
     fn record_plugin_list(

@@ -75,7 +75,7 @@ const isMoving = ({ topics, deliveries, fate, local }, isConfirmed) =>
 	(!isConfirmed && topics.some(({ neighbors, mail }) => neighbors > 0 || mail?.length));
 
 /** @type {(found: Reply.EventLocation) => Child[]} A line for each topic, relay and inbox. */
-function linesOf({ local, topics, deliveries, streams }) {
+function linesOf({ local, topics, deliveries, streams, fate }) {
 	/** @type {Strings} */
 	const places = { inbox: "Inbox of", outbox: "Relays of" };
 	const lines = [
@@ -96,7 +96,10 @@ function linesOf({ local, topics, deliveries, streams }) {
 				`Bridge to ${url}: ${not_sent ? `not sent (${not_sent})` : is_unknown ? "not recorded" : "sent"}.`,
 		),
 	];
-	return lines.length > 0 ? lines : ["It is in no topic, and the gateway has sent it to no relay."];
+	if (lines.length > 0) return lines;
+
+	const relays = fate?.is_only_here ? "has sent it to no relay" : "has no record of sending it to a relay";
+	return [`It is in no topic, and the gateway ${relays}.`];
 }
 
 /**

@@ -1,14 +1,16 @@
 //! Finds the stored reposts of an event, and applies the operator's decisions about that event to them.
 
+use std::sync::Arc;
+
 use nostr_gateway_pipeline::{StoreError, hiding::Hide, moderation::RuleList};
 use nostr_gateway_protocol::{
     Event, EventId,
-    embedded::{REPOST_KINDS, originals},
+    embedded::{REPOST_KINDS, copies, originals},
 };
 use rusqlite::{Connection, OptionalExtension};
 
 use super::by_id::{REPOST, restore};
-use crate::{Store, event_rows, read::reader_pool::TimeSlice};
+use crate::{Store, event_rows, read::reader_pool::TimeSlice, write::tombstones};
 
 /// No index has the events inside reposts, so this reads all reposts.
 const WITH_ID: &str = "SELECT json FROM events INDEXED BY events_by_kind WHERE kind IN (?2, ?3, ?4) AND instr(json, ?1) \
@@ -21,15 +23,20 @@ pub(crate) struct Repost {
 }
 
 impl Store {
-    /// Whether this is a repost of an event that is hidden here, or that someone has asked to delete.
+    /// Whether this is a repost of an event that is hidden here, or has one inside that its author has deleted.
     ///
     /// # Errors
     /// When the database cannot be read.
-    pub async fn reposts_withdrawn_event(&self, event: &Event) -> Result<bool, StoreError> {
-        let ids = originals(event);
+    pub async fn reposts_withdrawn_event(&self, repost: Arc<Event>) -> Result<bool, StoreError> {
+        let memory = self.memory.clone();
         self.query(move |connection| {
-            for id in &ids {
-                if is_withdrawn(connection, id)? {
+            for id in originals(&repost) {
+                if is_hidden(connection, &id)? {
+                    return Ok(true);
+                }
+            }
+            for copy in copies(&repost) {
+                if tombstones::find(connection, &copy, &memory.ids, &memory.vanished)?.is_some() {
                     return Ok(true);
                 }
             }
@@ -79,17 +86,11 @@ impl Store {
     }
 }
 
-fn is_withdrawn(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
-    match event_rows::row_of(connection, id)? {
-        Some(row) => {
-            connection.prepare_cached("SELECT 1 FROM hidden WHERE event = ?1")?.exists([row])
-        }
-        None => {
-            let sql = "SELECT 1 FROM deleted_ids WHERE id = ?1 \
-                       UNION ALL SELECT 1 FROM hidden_ids WHERE id = ?1";
-            connection.prepare_cached(sql)?.exists([id.0])
-        }
-    }
+/// The operator can also hide an event that is not stored.
+fn is_hidden(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
+    let sql =
+        "SELECT 1 FROM hidden WHERE event = ?1 UNION ALL SELECT 1 FROM hidden_ids WHERE id = ?2";
+    connection.prepare_cached(sql)?.exists((event_rows::row_of(connection, id)?, id.0))
 }
 
 fn find(connection: &Connection, id: EventId) -> rusqlite::Result<Vec<Repost>> {

@@ -5,7 +5,6 @@ pub mod deferred_sharing;
 pub mod deliveries;
 pub mod delivery_backlog;
 pub mod list_versions;
-pub(crate) mod receipts;
 mod relay_copies;
 pub(super) mod unfetched;
 

@@ -7,6 +7,7 @@ pub(crate) mod owed;
 pub(crate) mod remembered;
 pub(crate) mod removed_unsent;
 pub(crate) mod streams;
+mod unrecorded;
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -39,6 +40,10 @@ impl SendStore for Store {
             all.iter().map(|stream| streams::save(connection, stream)).sum()
         });
         saved.map_ok(drop).boxed()
+    }
+
+    fn expect_unrecorded(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.tables.change(|connection, _| unrecorded::extend(connection)).map_ok(drop).boxed()
     }
 
     fn record_plugin_list(

@@ -66,6 +66,10 @@ pub(super) fn save(connection: &Connection, stream: &SendingStream) -> rusqlite:
         }
     }
 
+    if stream.record.is_removed || former.iter().any(|url| !stream.record.urls.contains(url)) {
+        super::unrecorded::extend(connection)?;
+    }
+
     let record = serde_json::json!(stream.record).to_string();
     move_dropped(connection, stream, &former)?;
     connection.execute("REPLACE INTO upstream_records VALUES (?1, ?2)", (&stream.name, record))

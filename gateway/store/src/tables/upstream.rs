@@ -8,7 +8,7 @@ use nostr_gateway_pipeline::{
     origin::relay_name,
     refetch::{Entry, Source},
     upstream_store::{
-        AuthorsByRelay, EarlierReading, MAX_CURSORS, MAX_SPANS, QueryPartId, Reading, Receipts,
+        AuthorsByRelay, EarlierReading, MAX_CURSORS, MAX_SPANS, QueryPartId, Reading, Receipt,
         SavedLimit, StreamRelay, UpstreamStore,
     },
 };
@@ -252,10 +252,16 @@ impl UpstreamStore for UpstreamTables {
     fn save_receipts(
         &self,
         url: Arc<str>,
-        receipts: Receipts,
+        receipts: Vec<Receipt>,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
+        let sql = "REPLACE INTO deliveries (id, channel, target, state, detail) \
+                   VALUES (?1, 'stream', ?2, iif(?3 IS NULL, 'delivered', 'failed'), coalesce(?3, ''))";
         let saved = self.0.change(move |connection, _| {
-            crate::owners::receipts::save(connection, &url, &receipts)
+            let mut insert = connection.prepare_cached(sql)?;
+            receipts
+                .iter()
+                .map(|Receipt { id, refusal }| insert.execute((id.0, &*url, refusal)))
+                .sum()
         });
         Box::pin(async move { saved.await.map(drop) })
     }

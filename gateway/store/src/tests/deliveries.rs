@@ -1,6 +1,5 @@
 //! The queue of deliveries to inboxes and relays.
 
-use nostr_gateway_pipeline::{Receipts, UpstreamStore};
 use nostr_gateway_protocol::EventId;
 use nostr_gateway_sys::clock::unix_now;
 
@@ -61,38 +60,4 @@ async fn only_the_deliveries_to_a_relay_that_is_back_become_due() {
     let pending = store.deliveries().pending_destinations(3_600).await.unwrap();
     let due = pending.iter().map(|(to, at)| (to.target.as_str(), *at <= unix_now()));
     assert_eq!(Vec::from_iter(due), [("back", true), ("away", false)]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn receipts_are_complete_only_after_the_upgrade_and_all_that_were_left_out() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(&dir).await;
-    let run = async |sql: &'static str| {
-        store.change(move |connection| connection.execute(sql, [])).await.unwrap();
-    };
-    let assert_complete_from = async |time: u64| {
-        assert!(store.may_lack_receipts(time - 1).await.unwrap(), "{time}");
-        assert!(!store.may_lack_receipts(time).await.unwrap(), "{time}");
-    };
-
-    run(
-        "UPDATE _sqlx_migrations SET installed_on = datetime(1000, 'unixepoch') WHERE version = 33",
-    )
-    .await;
-    assert_complete_from(1_000).await;
-
-    for until in [2_000, 1_500] {
-        let receipts = Receipts { kept: Vec::new(), left_out_until: Some(until) };
-        store.upstream_tables().save_receipts("wss://a".into(), receipts).await.unwrap();
-    }
-    assert_complete_from(2_001).await;
-
-    // The row with the number 10,100 removes those up to 100.
-    run("INSERT INTO deliveries (number, id, channel, target, state, queued_at) VALUES \
-         (100, x'01', 'stream', '', 'delivered', 2500), (101, x'02', 'stream', '', 'delivered', 3000)")
-    .await;
-    assert_complete_from(2_001).await;
-    run("INSERT INTO deliveries (number, id, channel, target) VALUES (10100, x'03', 'relay', '')")
-        .await;
-    assert_complete_from(3_001).await;
 }

@@ -363,7 +363,8 @@ struct SyncRun<'r> {
     tasks: &'r Tasks,
     client: &'r Connection,
     source: &'r IntakeSource,
-    accepted: &'r Mutex<publish::Accepted>,
+    /// Sent events that are not recorded yet, each with whether it is an owner's.
+    accepted: &'r Mutex<Vec<(EventId, bool)>>,
 }
 
 impl SyncRun<'_> {

@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use nostr_gateway_pipeline::{
-    Receipt, Receipts, Role, Scope, StoreError, StreamRelay, origin::is_from_client,
-    sending::Answers,
-};
+use nostr_gateway_pipeline::{Receipt, Role, Scope, StoreError, StreamRelay, sending::Answers};
 use nostr_gateway_protocol::{Event, EventId, Filter};
 use tokio::time::{Instant, sleep};
 
@@ -44,25 +41,6 @@ struct Offer {
     refused: Option<(PublishRefusal, String, u64)>,
 }
 
-/// The events that the relay has accepted, and that are not recorded yet.
-#[derive(Default)]
-pub(super) struct Accepted {
-    ids: Vec<EventId>,
-    receipts: Receipts,
-}
-
-impl Accepted {
-    /// Only owners get receipts: those of a large sync would displace all other results.
-    fn add(&mut self, Outgoing { event, origin, is_of_owner, .. }: &Outgoing) {
-        self.ids.push(event.id);
-        if *is_of_owner {
-            self.receipts.kept.push(Receipt { id: event.id, refusal: None });
-        } else if is_from_client(origin) {
-            self.receipts.leave_out(event);
-        }
-    }
-}
-
 impl SyncRun<'_> {
     /// Leaves out the events that are kept back, and counts them.
     pub(super) async fn without_kept_back(
@@ -81,23 +59,31 @@ impl SyncRun<'_> {
     /// Records what the relay has accepted, so that no stream lists it as unsent any longer, and so that owners see
     /// where their events are.
     pub(super) async fn save_accepted(&self) -> Result<(), StoreError> {
-        let Accepted { ids, receipts } = std::mem::take(&mut *self.accepted.lock());
+        let accepted = std::mem::take(&mut *self.accepted.lock());
         let url = &self.source.url;
 
+        let of_owners = accepted.iter().filter(|(_, is_of_owner)| *is_of_owner);
+        let receipts = Vec::from_iter(of_owners.map(|(id, _)| Receipt { id: *id, refusal: None }));
         if !receipts.is_empty() {
             self.parts.receipts.save_receipts(url.clone(), receipts).await?;
         }
 
         let relay = StreamRelay { stream: SYNC_NAME.into(), url: url.clone() };
-        let answers = Answers { accepted: ids, dropped: Vec::new() };
+        let accepted = accepted.into_iter().map(|(id, _)| id).collect();
+        let answers = Answers { accepted, dropped: Vec::new() };
         self.parts.sending.save_answers(relay, None, answers).await
     }
 
     /// Sends events to the relay, except those that are never shared.
     pub(super) async fn publish(&self, ids: Vec<EventId>) -> Result<(), RelaySyncError> {
+        // This comes first, because an interrupted sync saves no answers.
+        if !ids.is_empty() {
+            self.parts.sending.expect_unrecorded().await?;
+        }
+
         let mut client = self.client.clone();
         for ids in ids.chunks(IDS) {
-            if self.accepted.lock().ids.len() >= MAX_UNSAVED {
+            if self.accepted.lock().len() >= MAX_UNSAVED {
                 self.save_accepted().await?;
             }
 
@@ -182,7 +168,9 @@ impl SyncRun<'_> {
             match client.send(&offer.outgoing, self.look_up(offer.outgoing.event.id)).await {
                 SendResult::Accepted { .. } => {
                     self.counts.change().sent += 1;
-                    self.accepted.lock().add(&offer.outgoing);
+                    self.accepted
+                        .lock()
+                        .push((offer.outgoing.event.id, offer.outgoing.is_of_owner));
                 }
                 SendResult::Withheld(_)
                 | SendResult::Refused { refusal: PublishRefusal::Expiring, .. } => {

@@ -2,19 +2,18 @@
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    EventReader, LogEntry, Receipt, Receipts, Seq, StoreError,
+    EventReader, LogEntry, Receipt, Seq, StoreError,
     context::{OUTDATED, is_outdated},
     origin::is_from_client,
     sending::PublishSelection,
 };
-use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::clock::unix_now;
 use tokio::task::coop::unconstrained;
 
 use super::{RelayPublisher, queue::QueuedEvent};
 use crate::relays::{Connection, Outgoing, Priority, SendResult, Withholding};
 
-/// Answers that are recorded between two saves.
+/// Answers that are recorded between two saves. Those for owners always are: their deletions are offered to these relays.
 const MAX_RECEIPTS: usize = 100;
 
 pub(super) type Sending = BoxFuture<'static, (Seq, SendResult)>;
@@ -49,7 +48,7 @@ impl RelayPublisher {
             };
             let result = client.send(&outgoing, look_up).await;
             if seq > 0 && is_from_client(&outgoing.origin) && !client.rules_out(&outgoing) {
-                record_receipt(&mut receipts.lock(), &outgoing.event, &result);
+                record_receipt(&mut receipts.lock(), &outgoing, &result);
             }
             (seq, result)
         }))
@@ -69,15 +68,13 @@ async fn is_in_log(
 }
 
 /// Records the relay's answer if it is final.
-fn record_receipt(receipts: &mut Receipts, event: &Event, result: &SendResult) {
+fn record_receipt(receipts: &mut Vec<Receipt>, outgoing: &Outgoing, result: &SendResult) {
     let refusal = match result {
         SendResult::Accepted { .. } => None,
         SendResult::Refused { text, .. } => Some(text.clone()),
         SendResult::Withheld(_) | SendResult::Later { .. } => return,
     };
-    if receipts.kept.len() < MAX_RECEIPTS {
-        receipts.kept.push(Receipt { id: event.id, refusal });
-    } else {
-        receipts.leave_out(event);
+    if outgoing.is_of_owner || receipts.len() < MAX_RECEIPTS {
+        receipts.push(Receipt { id: outgoing.event.id, refusal });
     }
 }

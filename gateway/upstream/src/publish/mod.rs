@@ -15,7 +15,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
-    EphemeralEvent, EventReader, Owners, PrivateTopics, Receipts, Seq, StreamRelay, UpstreamStore,
+    EphemeralEvent, EventReader, Owners, PrivateTopics, Receipt, Seq, StreamRelay, UpstreamStore,
     metrics::{Metrics, StreamOutcomeLabels},
     sending::{PublishCursor, PublishSelection, SendStore, SharedProgress},
 };
@@ -85,7 +85,7 @@ struct RelayPublisher {
     retries: Option<VecDeque<EventId>>,
     reconnects: watch::Sender<Reconnect>,
     /// Answers to the events of clients that are not saved yet.
-    receipts: Arc<Mutex<Receipts>>,
+    receipts: Arc<Mutex<Vec<Receipt>>>,
     rate_limit: Pacer,
     reported: PublishStatus,
 }

@@ -16,7 +16,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    Count, EventReader, FollowStore, IdSet, LogEntry, Placement, Receipts, SavedGroup, Scan,
+    Count, EventReader, FollowStore, IdSet, LogEntry, Placement, Receipt, SavedGroup, Scan,
     ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds, UpstreamStore, Viewer,
     context::ByReference,
     follow_store::RelayPostTimes,
@@ -160,7 +160,7 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
         covered_spans(key: StreamRelay, part: QueryPartId) -> Vec<Span>;
         save_covered_spans(key: StreamRelay, part: QueryPartId, spans: Vec<Span>) -> ();
         record_reading(stream: Arc<str>, reading: Reading) -> EarlierReading;
-        save_receipts(url: Arc<str>, receipts: Receipts) -> ();
+        save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
         refetch_entries(source: Source, after: u64) -> Vec<Entry>;
         authors_by_relay(stream: Arc<str>) -> nostr_gateway_pipeline::upstream_store::AuthorsByRelay;
         waiting_events(key: StreamRelay) -> Vec<nostr_gateway_protocol::Event>;
@@ -179,6 +179,7 @@ impl<T: SendStore> SendStore for Instantaneous<T> {
     forward! {
         sending_streams() -> Vec<SendingStream>;
         save_streams(streams: Vec<SendingStream>) -> ();
+        expect_unrecorded() -> ();
         record_plugin_list(stream: String, plugins: Option<Vec<String>>) -> ();
         save_answers(of: StreamRelay, cursor: Option<PublishCursor>, answers: Answers) -> ();
         entries_of(id: EventId) -> Vec<LogEntry>;

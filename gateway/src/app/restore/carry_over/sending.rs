@@ -57,6 +57,9 @@ impl Merge<'_> {
             store.doubt_outbox().await?;
         }
 
+        // The backup does not know what has been sent since.
+        store.expect_unrecorded().await?;
+
         let in_backup = store.sending_streams().await?;
         for stream in &mut streams {
             let own = in_backup.iter().find(|other| other.name == stream.name);

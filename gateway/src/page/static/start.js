@@ -1,7 +1,7 @@
 // The first run: asks what the gateway is for, sets that up, and leads to the view in which its notes arrive.
 import { clientUrl, command, ownerCommand } from "./api.js";
 import { askToAdd, bridgeFields } from "./bridge-form.js";
-import { h } from "./dom.js";
+import { h, region } from "./dom.js";
 import { createTopic, joinTopic, leaveDefaultTopics, topicAddress } from "./join.js";
 import { bech32, publicKey } from "./keys.js";
 import { signer } from "./relay.js";
@@ -33,10 +33,10 @@ function timelinePurpose() {
 			}),
 		),
 		async run({ key, relay, outbox }, { leave, finish }) {
-			await leave();
 			const request = { key: publicKey(key), relays: relay ? [relay] : [], outbox: !!outbox };
 			const { outbox: isOn } = await command("timeline_on", request);
 			if (isOn && !outbox) await command("config_set", { key: "outbox.enabled", value: "false" });
+			await leave();
 			await finish("#/timeline");
 		},
 	};
@@ -55,11 +55,13 @@ function topicPurpose({ refresh }) {
 			checkbox("Publish a test note there, which expires in ten minutes", "test", { checked: true }),
 		),
 		async run({ topic, kind, test }, { addOwner, leave, finish }) {
-			await leave();
-			await addOwner();
-
 			/** @param {Reply.Joined} joined */
 			async function entered({ name, private: isPrivate }) {
+				await addOwner();
+				await leave();
+				// It may be one of the topics that were just left.
+				if (!isPrivate) await command("topic_join", { topic });
+
 				// The members of someone else's room need no test, and its history arrives anyway.
 				if (test && (kind === "room" || !isPrivate))
 					await publishTestNote(name).catch((error) => toast(`No test note: ${messageOf(error)}`));
@@ -79,8 +81,15 @@ function bridgePurpose({ overview }) {
 		verb: "Preview the bridge",
 		fields: panel(bridge.elements),
 		async run(values, { addOwner, leave, finish }) {
-			const prepare = () => leave().then(addOwner);
-			await askToAdd(bridge.read(values), () => finish(topicAddress(values.topic)), prepare);
+			async function added() {
+				await addOwner();
+				await leave();
+				await finish(topicAddress(values.topic));
+			}
+
+			// A bridge would keep its topic among the default ones, so that must be left first.
+			const usesDefault = overview.default_topics?.includes(values.topic);
+			await askToAdd(bridge.read(values), added, usesDefault ? leave : undefined);
 		},
 	};
 }
@@ -131,6 +140,8 @@ export function view(context) {
 			return choice;
 		}),
 	);
+	const defaults = region(defaultTopicsQuestion);
+	defaults.show(overview.default_topics ?? []);
 	const setup = tallForm(
 		[
 			question,
@@ -141,7 +152,7 @@ export function view(context) {
 				button("Use my extension's key", askExtension, { style: "link" }),
 			),
 			purposes.map(({ fields }) => fields),
-			defaultTopicsQuestion(overview.default_topics ?? []),
+			defaults.element,
 		],
 		chosen.verb,
 		(values) => {
@@ -167,5 +178,6 @@ export function view(context) {
 			h("section", { class: "card narrow" }, setup),
 			muted("The relay runs already, at ", code(clientUrl()), ". ", link("settings/apps", "Use it in a client")),
 		],
+		update: (latest) => defaults.show(latest.default_topics ?? []),
 	};
 }

@@ -456,10 +456,13 @@ interface Purpose {
 	fields: HTMLFieldSetElement;
 	run: (values: Strings, steps: SetupSteps) => Promise<void>;
 }
-/** What all answers share. The first two do nothing unless the user has asked for it. */
+/**
+ * What all answers share. The first two do nothing unless the user has asked for it. They come after the answer's own
+ * step, so that its failure changes nothing.
+ */
 interface SetupSteps {
 	addOwner: () => Promise<unknown>;
-	/** Leaves the default topics. It comes before a bridge is added, which would keep its topic among them. */
+	/** Leaves the default topics. */
 	leave: () => Promise<unknown>;
 	/** Goes to the view at this address. */
 	finish: (target: string) => Promise<void>;

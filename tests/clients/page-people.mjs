@@ -176,7 +176,15 @@ await check("hide and mute", async () => {
     await sees(page, "plugin blocklist");
     await sees(page, "WWWW");
     await assertLayout(page, "hidden");
+    await first.run("plugin", "disable", "blocklist");
+    await page.reload();
+    await sees(page, "These mutes have no effect now");
+    await first.run("plugin", "enable", "blocklist");
+    await page.reload();
+    await page.getByRole("button", { name: "Unmute" }).waitFor();
+    assert.equal(await page.getByText("These mutes have no effect now").count(), 0);
     await press(page, "Unmute");
+    await press(page.getByRole("dialog"), "Unmute");
     await sees(page, "Nobody is muted");
     await press(page.getByRole("row").filter({ hasText: "cheap pills" }), "Show");
     await sees(page, "and its reposts again");

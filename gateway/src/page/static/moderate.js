@@ -28,8 +28,12 @@ async function blocklistAuthors() {
 /** @type {() => Promise<string[]>} */
 export const mutedAuthors = async () => (await blocklistAuthors())?.map(publicKey) ?? [];
 
+/** @type {(plugins: Reply.PluginSummary[]) => boolean} */
+export const areMutesInEffect = (plugins) =>
+	plugins.some(({ id, state, dry_run }) => id === BLOCKLIST && "ready" in state && !dry_run);
+
 /** @type {(key: string, isMuted: boolean) => Promise<void>} */
-export async function setMuted(key, isMuted) {
+async function setMuted(key, isMuted) {
 	const before = await blocklistAuthors();
 	if (!before) await command("plugin_install", { id: BLOCKLIST });
 	const authors = [...(before ?? []).filter((other) => publicKey(other) !== key), ...(isMuted ? [key] : [])];
@@ -46,6 +50,16 @@ export async function setMuted(key, isMuted) {
 			);
 		});
 	rereadEvents();
+}
+
+/** @type {(key: string, refresh: Refresh) => void} */
+export function askToUnmute(key, refresh) {
+	const effect = "Their stored notes are shown again, and bridges can then send them to relays.";
+	confirm(`Unmute ${shortKey(key)}?`, effect, "Unmute", async () => {
+		await setMuted(key, false);
+		toast(`Unmuted ${shortKey(key)}.`);
+		await refresh();
+	});
 }
 
 /** @type {(key: string, refresh?: Refresh) => Promise<void>} */

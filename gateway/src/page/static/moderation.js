@@ -4,7 +4,7 @@ import { excerpt, noteText } from "./content.js";
 import { region } from "./dom.js";
 import { number, plural, short, sum } from "./format.js";
 import { publicKey } from "./keys.js";
-import { askToBan, mutedAuthors, setMuted, takeBack } from "./moderate.js";
+import { areMutesInEffect, askToBan, askToUnmute, mutedAuthors, takeBack } from "./moderate.js";
 import { mention, person, shortKey } from "./people.js";
 import { afterPreview } from "./preview.js";
 import { Relay } from "./relay.js";
@@ -18,7 +18,9 @@ import {
 	form,
 	identifier,
 	keyField,
+	link,
 	muted,
+	notice,
 	p,
 	row,
 	spread,
@@ -150,11 +152,19 @@ export function view(context) {
 		askToBan(publicKey(key), () => (element.reset(), refresh())),
 	);
 	const hidden = hiddenCard(context);
-	const mutes = region((/** @type {string[]} */ keys) => [
+	const mutes = region((/** @type {{ keys: string[], isInEffect: boolean }} */ { keys, isInEffect }) => [
+		keys.length > 0 &&
+			!isInEffect &&
+			notice(
+				"warn",
+				"These mutes have no effect now. See blocklist under ",
+				link("moderation/plugins", "Plugins"),
+				".",
+			),
 		keys.slice(-SHOWN).map((key) =>
 			spread(
 				person(key),
-				button("Unmute", () => setMuted(key, false).then(refresh), { about: shortKey(key) }),
+				button("Unmute", () => askToUnmute(key, refresh), { about: shortKey(key) }),
 			),
 		),
 		keys.length > SHOWN && muted(`${number(keys.length - SHOWN)} more are in the settings of the plugin blocklist.`),
@@ -167,12 +177,13 @@ export function view(context) {
 			columns(card("Muted here", mutes.element), card("Bans", ban, banned.element)),
 		],
 		isCostly: true,
-		async update() {
+		async update({ status }) {
 			const [review, bans] = await Promise.all([command("review_list"), command("banned")]);
 			held.show(review);
 			banned.show([bans.banned, bans.banned_events, bans.banned_addresses, bans.banned_peers]);
 			// The plugins' view says why the blocklist's settings cannot be read.
-			await Promise.all([hidden.update(), mutedAuthors().then(mutes.show, () => mutes.show([]))]);
+			const [keys] = await Promise.all([mutedAuthors().catch(() => []), hidden.update()]);
+			mutes.show({ keys, isInEffect: areMutesInEffect(status?.plugins ?? []) });
 		},
 	};
 }

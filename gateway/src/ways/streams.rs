@@ -19,7 +19,7 @@ use crate::{
         deferred_sharing::LocatedEvent,
         deliveries::{Channel, DeliveryState},
     },
-    upstream::{OwedEntry, StreamReport, StreamState},
+    upstream::{OwedEntry, PublishState, StreamReport, StreamState},
 };
 
 /// Streams have no rows, so the log is searched: for each relay up to this many events, and for all so long.
@@ -92,6 +92,10 @@ impl StreamRelays<'_> {
 fn verdict(report: &StreamReport, url: String, standing: Standing) -> StreamVerdict {
     let relay = report.status.relays.iter().find(|relay| relay.down.url == url);
     let state = match relay.and_then(|relay| relay.up.as_ref()) {
+        // The operator has not paused it.
+        Some(up) if up.state == PublishState::Paused => {
+            format!("the relay takes no events: {}", up.reason.as_deref().unwrap_or("no answer"))
+        }
         Some(up) => plain(up.state),
         None if !report.status.direction.is_up() => "the stream only receives".to_owned(),
         None if report.state == StreamState::Waiting => report.reason.clone().unwrap_or_default(),

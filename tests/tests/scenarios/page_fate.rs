@@ -1,7 +1,9 @@
 //! Tests what the page learns about the fate of an owner's event, and where it may send it.
 
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, ReferenceRelay, events, poll_until,
+    Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, ReferenceRelay, ScriptedRelay, events,
+    poll_until,
+    scripted::{OnEvent, Script},
 };
 use nostr_sdk::{Event, JsonUtil, Keys};
 use serde_json::{Value, json};
@@ -238,4 +240,22 @@ async fn the_deletion_of_each_note_is_offered_to_the_relay_of_a_removed_bridge()
     }
     let deletion = scene.publish("town", 5, &[&["e", &notes[249].id.to_hex()]]).await;
     assert_eq!(count(&scene.locate(&deletion).await["can_send_to"]), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_note_that_waits_for_a_refusing_relay_has_that_relays_words() {
+    let refusal = OnEvent::Refuse("blocked: not a member".to_owned());
+    let relay = ScriptedRelay::start(Script::on_event(refusal)).await;
+    let stream =
+        format!("[[upstream]]\nname = 'out'\nurls = ['{}']\ndirection = 'up'", relay.url());
+    let scene =
+        Scene::start(GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).table(&stream)).await;
+
+    let note = scene.publish("town", 1, &[]).await;
+    let has_reason = async || {
+        let found = scene.locate(&note).await;
+        found["streams"].to_string().contains("not a member").then_some(found)
+    };
+    let found = poll_until("the fate has the reason", REPLY_TIMEOUT, has_reason).await;
+    assert_eq!(found["fate"]["is_only_here"], false, "{found}");
 }

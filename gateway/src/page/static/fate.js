@@ -74,6 +74,14 @@ const isMoving = ({ topics, deliveries, fate, local }, isConfirmed) =>
 	deliveries.some(({ state }) => state === "pending") ||
 	(!isConfirmed && topics.some(({ neighbors, mail }) => neighbors > 0 || mail?.length));
 
+/** @param {Reply.StreamVerdict} verdict */
+function verdictText({ not_sent, pending_since, is_unknown }) {
+	if (not_sent === null) return is_unknown ? "not recorded" : "sent";
+
+	// A pending one may have been sent, and refused or not answered.
+	return pending_since === null ? `not sent (${not_sent})` : not_sent;
+}
+
 /** @type {(found: Reply.EventLocation) => Child[]} A line for each topic, relay and inbox. */
 function linesOf({ local, topics, deliveries, streams, fate }) {
 	/** @type {Strings} */
@@ -91,10 +99,7 @@ function linesOf({ local, topics, deliveries, streams, fate }) {
 		...deliveries.map(
 			({ by, to, state, detail }) => `${places[by] ?? "Relay"} ${to}: ${state}${detail ? ` (${detail})` : ""}.`,
 		),
-		...streams.map(
-			({ url, not_sent, is_unknown }) =>
-				`Bridge to ${url}: ${not_sent ? `not sent (${not_sent})` : is_unknown ? "not recorded" : "sent"}.`,
-		),
+		...streams.map((verdict) => `Bridge to ${verdict.url}: ${verdictText(verdict)}.`),
 	];
 	if (lines.length > 0) return lines;
 

@@ -1,7 +1,9 @@
 // The first run with each of its three answers, and the bridges that follow from the third.
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { npubEncode } from "nostr-tools/nip19";
 import { generateSecretKey, getPublicKey } from "nostr-tools/pure";
+import { WebSocketServer } from "ws";
 import { now } from "./harness.mjs";
 import { Gateway, assertLayout, browser, checker, go, note, press, publishAt, sees, stored, tab, tabTo } from "./page-setup.mjs";
 
@@ -71,12 +73,31 @@ await check("a room", async () => {
 
     await page.getByLabel("Your public key").fill(npub(ada));
     await page.getByLabel("Leave").check();
+    await page.getByLabel("Name, link or invite").fill("x".repeat(300));
+    await press(page, "Open the topic");
+    await page.getByRole("alert").filter({ hasText: /name/ }).waitFor();
+    assert.deepEqual(await joined(gateway), ["announcements", "global"]);
+    assert.doesNotMatch(await gateway.run("owner", "list"), new RegExp(npub(ada)));
+
+    await page.getByLabel("Name, link or invite").fill("family");
     await press(page, "Open the topic");
     await note(page, "A test note").waitFor();
     await sees(page, "It works: the first note is here");
     await page.getByRole("button", { name: "Invite a member" }).waitFor();
     assert.deepEqual(await joined(gateway), ["family"]);
     assert.match(await gateway.run("owner", "list"), new RegExp(npub(ada)));
+    await page.close();
+    await gateway.stop();
+});
+
+await check("joining a default topic, and leaving the others", async () => {
+    const { gateway, page } = await firstRun("joining");
+    await page.getByLabel("Join or make a topic").check();
+    await page.getByLabel("Name, link or invite").fill("global");
+    await page.getByLabel("Leave").check();
+    await press(page, "Open the topic");
+    await note(page, "A test note").waitFor();
+    assert.deepEqual(await joined(gateway), ["global"]);
     await page.close();
     await gateway.stop();
 });
@@ -171,7 +192,7 @@ await check("an open form, and a change in the terminal", async () => {
     await dialog.getByLabel("Only these hashtags").fill("kittens");
     await gateway.run("upstream", "edit", "127.0.0.1", "--history", "7d");
     await press(dialog, "Preview");
-    await sees(dialog, "has changed since the form was opened");
+    await sees(dialog, "was changed elsewhere");
 });
 
 await check("what waits, and removal", async () => {
@@ -182,6 +203,7 @@ await check("what waits, and removal", async () => {
     await sees(card, "At most 1 event");
     await press(page, "Remove");
     await sees(dialog, "still owes events");
+    await sees(dialog, "does not send them");
     await press(dialog, "Remove");
     await sees(page, "No relay is bridged");
 
@@ -194,10 +216,39 @@ await check("what waits, and removal", async () => {
     await dialog.getByLabel("Earlier events").selectOption("all");
     await press(dialog, "Preview");
     await press(dialog, "Add the bridge");
+    await sees(dialog, "Added the bridge 127.0.0.1-2");
+    await press(dialog, "Close");
     await sees(page, /^1 new/);
     await press(page, "Remove");
     await sees(dialog, "The events that it has brought stay");
     assert.deepEqual(await contentsAt(gateway.url, { "#t": ["dogs"] }), ["a dog"]);
+});
+
+await check("a slow relay that refuses a note", async () => {
+    let letConnect;
+    const mayConnect = new Promise((resolve) => (letConnect = resolve));
+    const verifyClient = (_, accept) => mayConnect.then(() => accept(true));
+    const slow = new WebSocketServer({ host: "127.0.0.1", port: 0, verifyClient });
+    slow.on("connection", (socket) => socket.on("message", (text) => {
+        const [type, first] = JSON.parse(text);
+        if (type === "REQ") socket.send(JSON.stringify(["EOSE", first]));
+        if (type === "EVENT") socket.send(JSON.stringify(["OK", first.id, false, "invalid: too long"]));
+    }));
+    await once(slow, "listening");
+
+    await page.keyboard.press("Escape");
+    await press(page, "Add a bridge");
+    await dialog.getByLabel("Relay", { exact: true }).fill(`ws://127.0.0.1:${slow.address().port}`);
+    await dialog.locator("[name=topic]").fill("birds");
+    await dialog.getByLabel("Direction").selectOption("up");
+    await press(dialog, "Preview");
+    await press(dialog, "Add the bridge");
+    assert.ok(await dialog.getByRole("button", { name: "Back" }).isDisabled());
+
+    letConnect();
+    await sees(page, "0 sent, 0 refused");
+    await gateway.publish(generateSecretKey(), { content: "a bird" }, "birds");
+    await sees(page, "0 sent, 1 refused");
 });
 
 await browser.close();

@@ -11,6 +11,7 @@ use super::{
     selection,
 };
 use crate::{
+    audit::Actor,
     clock::unix_now,
     commands::{
         CommandError,
@@ -193,6 +194,10 @@ impl Irreversible for UpstreamRemove {
         };
         Ok(Preview::of(format!("removes the stream {}, which still owes events", self.name))
             .note(unsent)
+            .note_if(
+                counter.actor == Actor::Page,
+                "a bridge that you add on this page gets another name, and does not send them",
+            )
             .note("`upstream edit` changes a stream, and keeps what it owes"))
     }
 }

@@ -181,12 +181,12 @@ export function addBridge(overview, refresh) {
 	);
 }
 
-/** @param {StreamSettings} bridge As the form shows it. Saving that would undo what was changed elsewhere. */
-async function requireUnchanged(bridge) {
+/** @param {StreamSettings} bridge As a dialog shows it. Another tab or the terminal may have changed it since. */
+export async function requireUnchanged(bridge) {
 	const { streams = [] } = await request("overview");
 	const latest = streams.find(({ name }) => name === bridge.name);
 	if (JSON.stringify(latest) !== JSON.stringify(bridge))
-		throw new Error("This bridge has changed since the form was opened. Cancel, and press Edit again.");
+		throw new Error("This bridge was changed elsewhere. Close this, look at its card, and try again.");
 }
 
 /** @type {(bridge: StreamSettings, refresh: Refresh) => void} */

@@ -1,6 +1,6 @@
 // The view of bridges: a card for each, with what it selects, its progress and what waits.
 import { command } from "./api.js";
-import { addBridge, editBridge } from "./bridge-form.js";
+import { addBridge, editBridge, requireUnchanged } from "./bridge-form.js";
 import { h, region } from "./dom.js";
 import { problemsAt } from "./flows.js";
 import { duration, hostOf, moment, number, plural, sum } from "./format.js";
@@ -82,12 +82,13 @@ function progressOf({ state, reason, relays, fetching }, hasProblem) {
 }
 
 /** @type {(report: Stream) => Child} A pause and a restart set the counters back. */
-function countsOf({ direction, new: added, sent, refused, since, state }) {
+function countsOf({ direction, new: added, sent, refused, relays, since, state }) {
 	if (state === "paused") return "Not counted while it is paused";
+	const refusals = [refused, ...relays.map(({ up }) => up?.refused ?? {})].flatMap(Object.values);
 	const counts = [
 		direction !== "up" && `${number(added)} new`,
 		direction !== "down" && `${number(sent)} sent`,
-		`${number(sum(Object.values(refused)))} refused`,
+		`${number(sum(refusals))} refused`,
 	];
 	return `${counts.filter(Boolean).join(", ")}, since ${moment(since)}`;
 }
@@ -103,7 +104,11 @@ function controlsOf(bridge, { state }, refresh) {
 	const { name, is_editable } = bridge;
 	const pause = () => command("upstream_pause", { name }).then(refresh);
 	const resume = () =>
-		afterPreview("Resume", "upstream_resume", { name }, () => command("upstream_resume", { name }).then(refresh));
+		afterPreview("Resume", "upstream_resume", { name }, async () => {
+			await requireUnchanged(bridge);
+			await command("upstream_resume", { name });
+			await refresh();
+		});
 
 	async function remove() {
 		const effects = stack(p("The events that it has brought stay."), await preview("upstream_remove", { name }));

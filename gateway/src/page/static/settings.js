@@ -111,7 +111,12 @@ function nameForm([name, adminsName], refresh) {
 	const save = (/** @type {Strings} */ values) =>
 		saveSetting("relay.name", JSON.stringify(values.name), "Saved the name.").then(refresh);
 	return [
-		form([field("The name that clients show", "name", { value: name, required: true })], "Save name", save, ""),
+		form(
+			[field("The name that clients show", "name", { value: name, required: true, pattern: ".*\\S.*" })],
+			"Save name",
+			save,
+			"",
+		),
 		adminsName !== null &&
 			notice("warn", "An admin has named it ", bdi(adminsName), " with a client (NIP-86). That name stays in effect."),
 	];

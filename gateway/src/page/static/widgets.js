@@ -241,12 +241,21 @@ export const STAY_OPEN = Symbol();
  */
 export function confirm(title, text, verb, action, fields = [], dismiss = "Cancel") {
 	const confirmed = tallForm(fields, verb, async (values) => {
-		if ((await action(values)) !== STAY_OPEN) element.close();
+		// An action that has begun cannot be called back, so the dialog must not seem to cancel it.
+		cancel.ariaDisabled = "true";
+		element.oncancel = () => toast("That had begun already, and goes on.");
+		try {
+			if ((await action(values)) !== STAY_OPEN) element.close();
+		} finally {
+			cancel.ariaDisabled = null;
+			element.oncancel = null;
+		}
 	});
 	const element = dialog(title, [text && h("div", { class: "explanation" }, text), confirmed], dismiss);
+	const cancel = /** @type {HTMLElement} */ (element.querySelector(".dismiss"));
 
 	// The error goes between the fields and the buttons, where it is in view.
-	confirmed.append(row(confirmed.children[0].lastElementChild, element.querySelector(".dismiss")));
+	confirmed.append(row(confirmed.children[0].lastElementChild, cancel));
 	confirmed.querySelector(/** @type {"input"} */ ("input, select, textarea, button"))?.focus();
 	return element;
 }

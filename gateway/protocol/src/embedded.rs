@@ -42,7 +42,7 @@ pub fn originals(event: &Event) -> Vec<EventId> {
     ids
 }
 
-/// Those of these events that the repost has whole.
+/// The events that a repost has whole inside it. Empty for other kinds.
 pub fn copies(event: &Event) -> Vec<Event> {
     if !REPOST_KINDS.contains(&event.kind) {
         return Vec::new();

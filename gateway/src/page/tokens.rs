@@ -1,4 +1,4 @@
-//! Keeps the tokens in the URLs of streams from a browser that is not signed in. One that is edits these URLs.
+//! Keeps the tokens in the URLs of streams from browsers without a session. A session edits these URLs.
 
 use serde_json::Value;
 

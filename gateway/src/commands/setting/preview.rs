@@ -177,9 +177,12 @@ fn pruned_backups(Loaded { config, data_dir, .. }: &Loaded) -> Option<String> {
     let files = backup::count_daily_files(&backup::folder(data_dir).ok()?).ok()?;
 
     let pruned = files.saturating_sub(kept);
-    (pruned > 0).then(|| {
-        format!("the next daily backup deletes {pruned} of the {files} earlier ones for good, the oldest first")
-    })
+    if pruned == 0 {
+        return None;
+    }
+    Some(format!(
+        "the next daily backup deletes {pruned} of the {files} earlier ones for good, the oldest first"
+    ))
 }
 
 fn over_budget(

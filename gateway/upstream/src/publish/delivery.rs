@@ -13,7 +13,8 @@ use tokio::task::coop::unconstrained;
 use super::{RelayPublisher, queue::QueuedEvent};
 use crate::relays::{Connection, Outgoing, Priority, SendResult, Withholding};
 
-/// Answers that are recorded between two saves. Those for owners always are: their deletions are offered to these relays.
+/// Answers that are recorded between two saves. Those for owners always are, because their deletions are offered to
+/// these relays.
 const MAX_RECEIPTS: usize = 100;
 
 pub(super) type Sending = BoxFuture<'static, (Seq, SendResult)>;

@@ -46,6 +46,8 @@ pub struct Habits {
     pub refused_value: Option<String>,
     /// A REQ is closed in strfry's words if a filter names this kind.
     pub restricted_kind: Option<u16>,
+    /// A REQ is closed if a filter has an earlier `since`, as if the relay's database took too long for it.
+    pub earliest_since: Option<u64>,
     /// A REQ is closed if a filter names no kind.
     pub needs_kinds: bool,
     /// nostr-rs-relay's `limit_scrapers`: a REQ gets a bare EOSE, and no live events, if a filter has no ids and
@@ -126,6 +128,8 @@ impl Habits {
             .any(|kind| Some(kind.as_u16()) == self.restricted_kind)
         {
             Some("ERROR: auth-required: sign in first")
+        } else if filter.since.is_some_and(|at| Some(at.as_secs()) < self.earliest_since) {
+            Some("error: query timed out")
         } else if self.needs_kinds && kind_count(filter) == 0 {
             Some("blocked: a filter needs a kind")
         } else {

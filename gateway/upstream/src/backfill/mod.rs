@@ -96,6 +96,13 @@ pub(super) enum BackfillError {
     Store(#[from] StoreError),
 }
 
+impl BackfillError {
+    /// Whether the cause is a rate limit or a read budget, which would have hit any request.
+    pub const fn is_throttling(&self) -> bool {
+        matches!(self, Self::Unanswered(Cause::RateLimited(_) | Cause::Cut) | Self::RateLimited(_))
+    }
+}
+
 impl From<NegError> for BackfillError {
     fn from(error: NegError) -> Self {
         match error {

@@ -44,6 +44,21 @@ enum Job {
     LookBack,
 }
 
+/// A job that has failed.
+#[derive(Clone, Copy)]
+struct FailedJob {
+    part: QueryPartId,
+    is_look_back: bool,
+}
+
+impl FailedJob {
+    /// Whether it has yet to succeed. A query fetches what it has missed before it looks back.
+    fn is_among(self, jobs: &[(&QueryPart, Job)]) -> bool {
+        let mut of_query = jobs.iter().filter(|(query, _)| query.part == self.part);
+        of_query.any(|(_, job)| self.is_look_back || *job != Job::LookBack)
+    }
+}
+
 /// The backfill of one connection.
 struct BackfillRun<'r> {
     relay: &'r UpstreamRelay,
@@ -63,8 +78,10 @@ struct BackfillRun<'r> {
     failures: u32,
     /// A query was read since the last of them.
     has_succeeded: bool,
-    /// The text of the last one, which is shown until nothing fails any more.
+    /// The text of the last one, which is shown until the relay has recovered.
     failure: Option<String>,
+    /// The job that failed first in the last attempt, unless the relay was throttling all of them.
+    first_failed: Option<FailedJob>,
     poll_at: Instant,
     looked_back_at: u64,
     /// The relay's count of cut answers, and when it was last compared, in Unix seconds.
@@ -107,6 +124,7 @@ impl UpstreamRelay {
             failures: 0,
             has_succeeded: false,
             failure: None,
+            first_failed: None,
             poll_at: Instant::now() + POLL_INTERVAL,
             looked_back_at: unix_now(),
             cuts: client.relay().cuts(),
@@ -134,7 +152,7 @@ impl BackfillRun<'_> {
         self.postpone(self.backfill.take_refuted());
         let jobs = self.jobs(&wanted);
         let next = jobs.iter().copied().find(|(query, _)| !self.later.contains(&query.part));
-        if self.has_succeeded && self.later.is_empty() && unconfirmed.is_empty() {
+        if self.has_recovered(&jobs) && unconfirmed.is_empty() {
             self.end_failures();
         }
         self.show_progress(&wanted, &jobs, next, unconfirmed.is_empty());
@@ -144,7 +162,7 @@ impl BackfillRun<'_> {
             .is_some_and(|(query, job)| job == Job::LookBack || !unconfirmed.contains(&query.part));
         if !unconfirmed.is_empty() && !goes_on {
             let confirmed = self.backfill.confirm().await;
-            return self.record_result(confirmed, unconfirmed);
+            return self.record_result(confirmed, unconfirmed, Job::Missed);
         }
 
         if jobs.is_empty() && !self.is_logged && !wanted.is_empty() {
@@ -395,7 +413,7 @@ impl BackfillRun<'_> {
         }
 
         // This lets the next query begin with a batch that has not failed.
-        self.record_result(fetched, vec![query.part])?;
+        self.record_result(fetched, vec![query.part], job)?;
         let _ = self.backfill.confirm().await;
         Ok(())
     }
@@ -419,6 +437,7 @@ impl BackfillRun<'_> {
         &mut self,
         result: Result<(), BackfillError>,
         parts: Vec<QueryPartId>,
+        job: Job,
     ) -> Result<(), RelayClientError> {
         let error = match result {
             Ok(()) => return Ok(()),
@@ -431,6 +450,9 @@ impl BackfillRun<'_> {
 
         if self.later.is_empty() {
             self.failures += 1;
+            let is_look_back = job == Job::LookBack;
+            let failed = parts.first().map(|&part| FailedJob { part, is_look_back });
+            self.first_failed = failed.filter(|_| !error.is_throttling());
         }
         let pause = doubled(MIN_BACKOFF, self.failures.saturating_sub(1), MAX_BACKOFF);
         self.retry_at = Instant::now() + pause;
@@ -459,8 +481,18 @@ impl BackfillRun<'_> {
         self.later.extend(parts);
     }
 
+    /// Whether the backfill has got past the job at which it last failed.
+    ///
+    /// Other jobs do not show that, because a relay may serve them and always refuse this one. Jobs that failed after it
+    /// are not waited for, so the delay stays short at a relay that serves a few in each attempt.
+    fn has_recovered(&self, jobs: &[(&QueryPart, Job)]) -> bool {
+        let is_stuck = self.first_failed.is_some_and(|failed| failed.is_among(jobs));
+        self.has_succeeded && self.later.is_empty() && !is_stuck
+    }
+
     fn end_failures(&mut self) {
         self.failures = 0;
+        self.first_failed = None;
         let Some(failure) = self.failure.take() else { return };
         self.relay.status_tracker.catch_up(|status| {
             status.trouble.take_if(|trouble| *trouble == failure);

@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "the tasks of a test end with its runtime")]
 
 mod backfill;
+mod backfill_retries;
 mod context;
 mod counts;
 mod deletions;

@@ -24,8 +24,8 @@ use crate::{
 };
 
 const TIMELINE: &str = "timeline";
-/// A lookup fails at once during the backoff after a relay was away.
-const MAX_BACKOFF: Duration = Duration::from_secs(360);
+/// A lookup fails at once during the backoff after a relay was away: five minutes, and up to a quarter more of jitter.
+const MAX_BACKOFF: Duration = Duration::from_secs(375);
 
 pub async fn stream_down(scene: &Scene) {
     let author = Keys::generate();

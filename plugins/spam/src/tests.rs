@@ -1,5 +1,6 @@
 //! Tests the plugin with the SDK's mock of the gateway.
 
+mod caught;
 mod ordinary;
 
 use nostr_gateway_plugin::{

@@ -20,6 +20,10 @@ pub struct Destination {
     pub kind: DestinationKind,
     /// Equal for all copies that lead to the same place.
     pub name: String,
+    /// The host of a link, or the handle or number. `None` for a picture, because each person has another media host.
+    pub host: Option<String>,
+    /// The registered domain of a link. Apps give their users subdomains of one.
+    pub domain: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,7 +53,25 @@ pub fn find(readable: &Readable) -> Option<Destination> {
         let name = tokens(text).find(|token| is_handle(token) || is_domain(token))?;
         (DestinationKind::Name, name.to_lowercase())
     };
-    Some(Destination { kind, name })
+
+    let domain = link.map(|link| registered_domain(site(link)).to_lowercase());
+    let host = match link {
+        Some(link) => Some(site(link).to_lowercase()),
+        None if links.first().is_some_and(|media| name == *media || name == site(media)) => None,
+        None => Some(name.clone()),
+    };
+    Some(Destination { kind, name, host, domain })
+}
+
+/// The last two labels of a host, or three for endings like `co.uk`.
+fn registered_domain(host: &str) -> &str {
+    let host = host.split(':').next().unwrap_or_default();
+    let mut labels = host.rsplit('.').map(str::len);
+    let has_long_ending =
+        labels.next() == Some(2) && labels.next().is_some_and(|length| length <= 3);
+
+    let dot = host.rmatch_indices('.').nth(if has_long_ending { 2 } else { 1 });
+    dot.map_or(host, |(at, _)| &host[at + 1..])
 }
 
 fn is_media(link: &str) -> bool {

@@ -7,7 +7,9 @@ use crate::{
     fingerprint::hash,
 };
 
-const BYTES: usize = 52;
+pub const BYTES: usize = 56;
+/// Version 0.2.0 of the plugin saved no host and no domain.
+pub const EARLIER_BYTES: usize = 52;
 
 /// One copy of a text. Authors, destinations and addresses are short hashes, and 0 stands for none.
 #[derive(Clone, Copy)]
@@ -17,6 +19,8 @@ pub struct Post {
     pub created_at: u32,
     /// See [`crate::destination`].
     pub destination: u32,
+    pub host: u16,
+    pub domain: u16,
     /// The person that it answers or mentions.
     pub addressee: u32,
     /// Of an article, whose versions are one post.
@@ -39,6 +43,8 @@ impl Post {
             author: short_hash(&event.pubkey),
             created_at: u32::try_from(event.created_at).unwrap_or(u32::MAX),
             destination: destination.map_or(0, |found| short_hash(&found.name)),
+            host: destination.and_then(|found| found.host.as_deref()).map_or(0, tiny_hash),
+            domain: destination.and_then(|found| found.domain.as_deref()).map_or(0, tiny_hash),
             addressee: mentioned.or(references::parent(event).map(short_hash)).unwrap_or(0),
             address: references::address(event).as_deref().map_or(0, short_hash),
             may_be_wish: destination.is_some_and(|found| found.kind != DestinationKind::Link),
@@ -63,8 +69,10 @@ impl Post {
         self.id.map(|part| format!("{part:08x}")).concat()
     }
 
-    pub fn decode(bytes: &[u8; BYTES]) -> Self {
-        let field = |index: usize| u32::from_le_bytes(bytes.as_chunks().0[index]);
+    /// Missing fields are 0.
+    pub fn decode(bytes: &[u8]) -> Self {
+        let field =
+            |index: usize| bytes.as_chunks().0.get(index).map_or(0, |at| u32::from_le_bytes(*at));
         Self {
             id: std::array::from_fn(field),
             author: field(8),
@@ -72,6 +80,8 @@ impl Post {
             destination: field(10),
             addressee: field(11),
             address: field(12),
+            host: field(13) as u16,
+            domain: (field(13) >> 16) as u16,
             may_be_wish: false,
         }
     }
@@ -79,9 +89,15 @@ impl Post {
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         let rest = [self.author, self.created_at, self.destination, self.addressee, self.address];
         bytes.extend(self.id.into_iter().chain(rest).flat_map(u32::to_le_bytes));
+        bytes.extend([self.host, self.domain].into_iter().flat_map(u16::to_le_bytes));
     }
 }
 
 fn short_hash(text: &str) -> u32 {
     (hash(text) as u32).max(1)
+}
+
+/// Enough to tell the copies of one wave apart.
+fn tiny_hash(text: &str) -> u16 {
+    (hash(text) as u16).max(1)
 }

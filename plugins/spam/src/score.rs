@@ -3,7 +3,11 @@
 
 use nostr_gateway_plugin::{Event, lookup, references};
 
-use crate::{destination::DestinationKind, fingerprint::distinct, repetition::Repetition};
+use crate::{
+    destination::DestinationKind,
+    fingerprint::distinct,
+    repetition::{Repetition, Variety},
+};
 
 /// Each step is a count, and the points from that count on.
 type Steps = &'static [(u8, u32)];
@@ -15,12 +19,20 @@ const OWN_COPIES: Steps = &[(3, 20), (8, 40)];
 /// Beside [`OWN_COPIES`] or [`KEYS`], for one or a few keys.
 const COPIES_WITH_LINK: Steps = &[(12, 40), (16, 60)];
 const ADDRESSEES: Steps = &[(10, 40), (16, 60)];
-const TAGS: Steps = &[(10, 20), (20, 40), (50, 60)];
+const OWN_COPIES_WITH_LINK: Steps = &[(8, 40)];
+const MENTIONS: Steps = &[(10, 20), (20, 40), (50, 60)];
+const HASHTAGS: Steps = &[(10, 20), (20, 40), (50, 80)];
+const HIGH_VARIETY_POINTS: u32 = 40;
+const VERY_HIGH_VARIETY_POINTS: u32 = 60;
 const INSTANT_REPLY_POINTS: u32 = 40;
+/// No person adds ten mentions in that time.
+const INSTANT_MENTIONS_POINTS: u32 = 60;
 const NEW_KEY_POINTS: u32 = 20;
-/// For a link that is pushed at people: by mass tags or to many addressees, and in an instant reply.
-const PUSHED_LINK_POINTS: u32 = 20;
-const INSTANT_LINK_POINTS: u32 = 40;
+/// For a link that is pushed at people: in an instant reply or by mass tags, and to many addressees.
+const PUSHED_LINK_POINTS: u32 = 40;
+const ADDRESSED_LINK_POINTS: u32 = 20;
+/// Mentions and hashtags push a link if they have so many points together.
+const MIN_PUSHING_TAG_POINTS: u32 = 40;
 
 const INSTANT_REPLY_SECONDS: u64 = 2;
 const NEW_KEY_SECONDS: u64 = 7 * 86_400;
@@ -96,43 +108,53 @@ impl Evidence<'_> {
         found
     }
 
-    fn signals(&self, circumstances: &Circumstances) -> [Signal; 9] {
+    fn signals(&self, circumstances: &Circumstances) -> [Signal; 10] {
         let repetition = self.repetition;
         let has_link = self.destination.is_some_and(|kind| kind != DestinationKind::Media);
-        let same_destination = match self.destination {
-            // A bot that people ask gives each of them the same answer.
-            _ if circumstances.is_solicited && repetition.keys == 1 => 0,
-            Some(DestinationKind::Link | DestinationKind::Name) => {
-                points(KEYS_WITH_LINK, repetition.keys_with_destination)
-                    .max(points(COPIES_WITH_LINK, repetition.copies_with_destination))
-            }
-            Some(DestinationKind::Media) => {
-                points(KEYS_WITH_MEDIA, repetition.keys_with_destination)
-            }
-            None => 0,
+
+        // A bot that people ask gives each of them the same answer.
+        let is_asked_bot = circumstances.is_solicited && repetition.keys == 1;
+        let same_destination = if is_asked_bot { 0 } else { self.same_destination_points() };
+        let variety = match repetition.variety {
+            _ if is_asked_bot => 0,
+            Variety::Usual => 0,
+            Variety::High => HIGH_VARIETY_POINTS,
+            Variety::VeryHigh => VERY_HIGH_VARIETY_POINTS,
         };
+        // Both weigh where the copies lead, so only the higher one counts.
+        let (same_destination, variety) =
+            if variety > same_destination { (0, variety) } else { (same_destination, 0) };
+
         let addressees = if circumstances.is_solicited {
             0
         } else {
             points(ADDRESSEES, repetition.own_addressees)
         };
-        let mentions = points(TAGS, circumstances.own_mentions);
+        let mentions = points(MENTIONS, circumstances.own_mentions);
         // Some clients add each hashtag in several cases.
         let hashtags = distinct(references::values(self.event, "t").map(str::to_lowercase));
-        let hashtags = points(TAGS, hashtags.len());
-        let link = if has_link && circumstances.is_instant_reply {
-            INSTANT_LINK_POINTS
-        } else if has_link && (addressees > 0 || mentions.max(hashtags) > TAGS[0].1) {
+        let hashtags = points(HASHTAGS, hashtags.len());
+
+        let is_pushed =
+            circumstances.is_instant_reply || mentions + hashtags >= MIN_PUSHING_TAG_POINTS;
+        let link = if has_link && is_pushed {
             PUSHED_LINK_POINTS
+        } else if has_link && addressees > 0 {
+            ADDRESSED_LINK_POINTS
         } else {
             0
         };
-        let instant_reply = if circumstances.is_instant_reply { INSTANT_REPLY_POINTS } else { 0 };
+        let instant_reply = match (circumstances.is_instant_reply, mentions) {
+            (false, _) => 0,
+            (true, 0) => INSTANT_REPLY_POINTS,
+            (true, _) => INSTANT_MENTIONS_POINTS,
+        };
         let new_key = if circumstances.is_new_key { NEW_KEY_POINTS } else { 0 };
         [
             Signal { name: "same text from several keys", points: points(KEYS, repetition.keys) },
             Signal { name: "repeated text", points: points(OWN_COPIES, repetition.own_copies) },
             Signal { name: "with the same link", points: same_destination },
+            Signal { name: "with changing links", points: variety },
             Signal { name: "to many people", points: addressees },
             Signal { name: "mass mentions", points: mentions },
             Signal { name: "mass hashtags", points: hashtags },
@@ -140,6 +162,23 @@ impl Evidence<'_> {
             Signal { name: "with a link", points: link },
             Signal { name: "new key without a profile", points: new_key },
         ]
+    }
+
+    fn same_destination_points(&self) -> u32 {
+        let Repetition {
+            keys_with_destination: keys,
+            copies_with_destination: copies,
+            own_copies,
+            ..
+        } = self.repetition;
+
+        match self.destination {
+            Some(DestinationKind::Link | DestinationKind::Name) => points(KEYS_WITH_LINK, keys)
+                .max(points(COPIES_WITH_LINK, copies))
+                .max(points(OWN_COPIES_WITH_LINK, copies.min(own_copies))),
+            Some(DestinationKind::Media) => points(KEYS_WITH_MEDIA, keys),
+            None => 0,
+        }
     }
 }
 

@@ -8,14 +8,16 @@ use nostr_gateway_plugin::kv;
 use crate::{
     MAX_ATTEMPTS,
     fingerprint::{Fingerprint, distinct},
-    post::Post,
+    post::{self, Post},
     repetition::{MAX_COPIES, Repetition, WINDOW_S},
 };
 
 const SLOTS: u64 = 32_768;
 const MAX_CREDIT: u8 = 16;
-/// The first byte of a saved wave. Earlier versions of the plugin began with the credit, which is lower.
-const FORMAT: u8 = 0x80;
+/// The first byte of a saved wave, now and in version 0.2.0 of the plugin. Version 0.1.0 began with the credit, which
+/// is lower.
+const FORMAT: u8 = 0x81;
+const EARLIER_FORMAT: u8 = 0x80;
 
 /// History arrives newest first, so the original of a wave may come last. But each copy is then the oldest so far. A
 /// post is therefore treated as the original only if it is this much older than all others. Once a wave has
@@ -52,13 +54,16 @@ impl Wave {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[FORMAT, credit, late_originals, word_count], rest) = bytes.split_first_chunk()?
-        else {
-            return None;
+        let (&[format, credit, late_originals, word_count], rest) = bytes.split_first_chunk()?;
+        let post_bytes = match format {
+            FORMAT => post::BYTES,
+            EARLIER_FORMAT => post::EARLIER_BYTES,
+            _ => return None,
         };
+
         let (began_at, rest) = rest.split_first_chunk()?;
         let (words, posts) = rest.split_at_checked(2 * usize::from(word_count))?;
-        let mut posts = posts.as_chunks().0.iter().map(Post::decode);
+        let mut posts = posts.chunks_exact(post_bytes).map(Post::decode);
         Some(Self {
             credit,
             words: words.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect(),

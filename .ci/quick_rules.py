@@ -29,7 +29,7 @@ UPSTREAM = "*bridge_* conversations end_to_end follow mailbox::relays outbox sen
 
 # The first rule that matches a file applies.
 RULES = [
-    Rule("plugins/examples/*", steps="plugins scripts authoring examples", packages="nostr-gateway"),
+    Rule("plugins/examples/*", steps="plugins"),
     Rule(
         "plugins/sdk/* plugins/Cargo.* wit/*",
         steps="plugins lint authoring examples",
@@ -49,7 +49,7 @@ RULES = [
     Rule("gateway/store/* migrations/*", packages="nostr-gateway-store", modules=STORE),
     Rule("gateway/upstream/*", modules=UPSTREAM),
     Rule("gateway/src/page/*", steps="scripts clients", modules="page*", clients="page"),
-    Rule("gateway/src/cli/plugin/*", steps="authoring examples", modules=f"{COMMANDS} {PLUGINS}"),
+    Rule("gateway/src/cli/plugin/*", steps="scripts authoring examples", modules=f"{COMMANDS} {PLUGINS}"),
     Rule("gateway/src/*/plugin*", modules=f"{COMMANDS} {PLUGINS}"),
     Rule("gateway/src/*/topic*", modules=f"{COMMANDS} {GOSSIP}"),
     Rule("gateway/src/*/upstream* gateway/src/*/timeline*", modules=f"{COMMANDS} {UPSTREAM}"),
@@ -64,7 +64,7 @@ RULES = [
     Rule("tests/guides/*", steps="scripts guides"),
     Rule("tests/history/*", steps="scripts history"),
     Rule("tests/packaging/*", steps="scripts package compose guides history"),
-    Rule("tests/plugin_examples/*", steps="examples"),
+    Rule("tests/plugin_templates/*", steps="scripts examples"),
     Rule("tests/mailbox/* tests/spam/* .github/*", steps="scripts"),
     # Packaging and the manual. A scenario that names such a file is chosen, too.
     Rule("config/default.toml", packages="nostr-gateway", modules=COMMANDS),

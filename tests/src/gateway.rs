@@ -312,7 +312,8 @@ impl GatewayBuilder {
         command.arg("--data-dir").arg(self.data_dir());
         command.args(arguments);
         command.current_dir(self.directory.path());
-        // Keep the developer's own settings out.
+        // Keep the developer's own settings and compiled plugins out.
+        command.env("XDG_CACHE_HOME", self.directory.path().join("cache"));
         for (name, _) in std::env::vars() {
             if name.starts_with("NOSTR_GATEWAY_") {
                 command.env_remove(name);

@@ -16,7 +16,6 @@ pub mod http;
 mod keyring;
 mod lan;
 pub mod load;
-pub mod mentions;
 mod netns;
 pub mod plugins;
 pub mod proc;

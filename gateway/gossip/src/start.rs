@@ -6,7 +6,7 @@ use ed25519_dalek::SigningKey;
 use iroh::{SecretKey, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
     EventReader, Ingest, JoinedTopics, PeerStore, PrivateTopics, RotationPolicy, SecretStore,
-    TopicStore, VisitPolicy, metrics::Metrics, neighbor_queries::QueryStore,
+    TopicStore, VisitPolicy, audit::Audit, metrics::Metrics, neighbor_queries::QueryStore,
 };
 use nostr_gateway_protocol::{TopicName, limits::Limits, private::MemberId};
 use nostr_gateway_sys::tasks::Tasks;
@@ -165,8 +165,7 @@ impl Gossip {
 
         let token = || tasks.token().clone();
         let monitor = NetworkMonitor::new(stack.clone(), registry.clone());
-        tasks
-            .spawn("network monitor", monitor.run(start.endpoint.bind.ip().is_loopback(), token()));
+        tasks.spawn("network monitor", monitor.run(start.endpoint.clone(), token()));
         let published = Published::of(start.endpoint, start.discovery);
         let dht = (start.discovery.dht)
             .then(|| DhtHandle::start(start.discovery, stack.clone(), published, &tasks));
@@ -240,8 +239,13 @@ impl Gossip {
         tasks.spawn("private topics", restoring);
         tasks.spawn("idle topics", membership.clone().leave_idle(tasks.token().clone()));
         if let Some((policy, pause)) = start.rotation {
-            let registry = membership.registry.clone();
-            let asking = private::run(registry, policy, pause, tasks.token().clone());
+            let (registry, token) = (membership.registry.clone(), tasks.token().clone());
+            let counting =
+                private::count_absences(registry.clone(), stack.clone(), pause, token.clone());
+            tasks.spawn("absences", counting);
+
+            let audit = Audit::new(start.data_dir);
+            let asking = private::run_rotations(registry, policy, audit, pause, token);
             tasks.spawn("rotation policy", asking);
         }
         let metrics = start.metrics;

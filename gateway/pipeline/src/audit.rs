@@ -1,4 +1,4 @@
-//! The audit file: one JSON line for each change by the operator, the web page or an admin (NIP-86).
+//! The audit file: one JSON line for each change by the operator, the web page, an admin (NIP-86) or a plugin.
 //!
 //! The file is opened for each line and only appended to. So the gateway and commands can write to it at the
 //! same time, and it can be rotated by renaming it. A change never fails because of this file: on a full
@@ -31,6 +31,8 @@ pub enum Actor {
     File,
     /// The gateway itself, as a setting asks.
     Schedule,
+    /// A rotation policy.
+    Plugin,
 }
 
 impl Actor {
@@ -41,6 +43,7 @@ impl Actor {
             Self::Admin(_) => "nip86",
             Self::File => "file",
             Self::Schedule => "schedule",
+            Self::Plugin => "plugin",
         }
     }
 }

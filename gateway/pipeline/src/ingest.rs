@@ -32,7 +32,7 @@ use super::{
     recent_ephemeral::RecentEphemeral,
     refusals::{Cause, Refusals, Subject},
     reply::{Recorder, Reply},
-    worker::{self, Evaluation, Forward, Job, Shared},
+    worker::{self, Evaluation, Forward, Job, Shared, Signatures},
 };
 use crate::{answer::Successor, metrics::Metrics};
 use precheck::Prechecked;
@@ -139,6 +139,23 @@ impl Ingest {
     /// # Errors
     /// When the operating system has no thread left.
     pub fn start(start: StartIngest) -> std::io::Result<Self> {
+        let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        Self::start_workers(start, threads, Signatures::Required)
+    }
+
+    /// Starts the pipeline of `plugin test`, which has one thread, and takes events without a signature.
+    ///
+    /// # Errors
+    /// When the operating system has no thread left.
+    pub fn start_for_plugin_test(start: StartIngest) -> std::io::Result<Self> {
+        Self::start_workers(start, 1, Signatures::Optional)
+    }
+
+    fn start_workers(
+        start: StartIngest,
+        threads: usize,
+        signatures: Signatures,
+    ) -> std::io::Result<Self> {
         let StartIngest {
             limits,
             moderation,
@@ -151,7 +168,6 @@ impl Ingest {
         } = start;
         event_metrics::add_series(&metrics);
         // The semaphore limits the queue; the channel has extra capacity for the stop jobs.
-        let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let (queue, jobs) = crossbeam_channel::bounded(MAX_IN_FLIGHT + threads);
         let (ephemerals, _) = broadcast::channel(EPHEMERAL_QUEUE);
         let queue = Arc::new(queue);
@@ -168,6 +184,7 @@ impl Ingest {
             recent: RecentEphemeral::default(),
             metrics: metrics.clone(),
             permits: permits.clone(),
+            signatures,
         });
         let (wakes, woken): (Vec<_>, Vec<_>) =
             (0..threads).map(|_| crossbeam_channel::bounded(1)).unzip();

@@ -78,6 +78,7 @@ mod reply;
 pub mod retry;
 pub mod review;
 pub mod rights;
+mod rotation;
 mod routing;
 pub mod scan;
 mod scopes;
@@ -114,13 +115,13 @@ pub use peer_store::{PeerStore, SavedPeer};
 pub use placement::{Awaited, DeferredSharing, Related};
 pub use policy::{
     ClientQuery, Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep,
-    PolicyWorker, QueryPolicy, QueryVerb, RotationAnswer, RotationMember, RotationPolicy,
-    RotationQuery, VisitPolicy, Withheld, wait_for_decision,
+    PolicyWorker, QueryPolicy, QueryVerb, VisitPolicy, Withheld, wait_for_decision,
 };
 pub use private_topics::{PrivateTopics, Room, TopicProgress};
 pub use remark::Remark;
 pub use review::{PendingReview, ReviewQueue};
 pub use rights::{Rights, SharedViewer};
+pub use rotation::{Rotation, RotationMember, RotationPolicy, RotationQuery};
 pub use routing::{Routes, Routing};
 pub use scan::{QueryClient, Scan, ScanItem, ScanSender};
 pub use scopes::StreamScopes;

@@ -55,6 +55,14 @@ pub(super) struct Shared {
     pub metrics: Arc<Metrics>,
     /// One permit per event that may be in flight.
     pub permits: Arc<Semaphore>,
+    pub signatures: Signatures,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Signatures {
+    Required,
+    /// Only for `plugin test`, whose store is temporary: a signature of zeros stands for none.
+    Optional,
 }
 
 impl Shared {

@@ -3,7 +3,15 @@
 //! A job is a text that the plugin chooses, such as an author's key. Equal texts are one job, which never runs twice
 //! at the same time.
 
-use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use nostr_gateway_sys::backoff::with_jitter;
 use parking_lot::Mutex;
@@ -26,6 +34,10 @@ pub struct JobQueue {
     pub name: String,
     jobs: Mutex<HashMap<String, Job>>,
     changed: Notify,
+    /// The number of jobs so far.
+    queued: AtomicU64,
+    /// The time of `plugin test`. With it, no pause is random.
+    simulated_time: Mutex<Option<Instant>>,
     pub shadow: ShadowWaits,
 }
 
@@ -42,6 +54,8 @@ pub enum RunEnd {
 
 #[derive(Debug, Default)]
 struct Job {
+    /// Orders the jobs that are due at the same time.
+    number: u64,
     /// The time of its next run. `None` while it runs, unless it was queued again.
     due: Option<Instant>,
     is_running: bool,
@@ -62,8 +76,23 @@ impl JobQueue {
             name,
             jobs: Mutex::default(),
             changed: Notify::new(),
+            queued: AtomicU64::new(0),
+            simulated_time: Mutex::default(),
             shadow: ShadowWaits::default(),
         })
+    }
+
+    pub fn simulate_time(&self, now: Instant) {
+        *self.simulated_time.lock() = Some(now);
+    }
+
+    fn now(&self) -> Instant {
+        self.simulated_time.lock().unwrap_or_else(Instant::now)
+    }
+
+    /// When the next job is due.
+    pub fn next_due(&self) -> Option<Instant> {
+        self.jobs.lock().values().filter_map(|job| job.due).min()
     }
 
     /// `None` if the queue is full.
@@ -78,8 +107,9 @@ impl JobQueue {
     /// Makes a job due. If it is running, it runs again afterwards.
     pub fn push(&self, job: String) {
         let mut jobs = self.jobs.lock();
-        let now = Instant::now();
-        let due = jobs.entry(job).or_default().due.get_or_insert(now);
+        let now = self.now();
+        let new = || Job { number: self.queued.fetch_add(1, Ordering::Relaxed), ..Job::default() };
+        let due = jobs.entry(job).or_insert_with(new).due.get_or_insert(now);
         *due = now.min(*due);
         self.changed.notify_one();
     }
@@ -95,8 +125,10 @@ impl JobQueue {
     pub fn take(&self) -> Result<String, Option<Instant>> {
         let mut jobs = self.jobs.lock();
         let pending = jobs.iter_mut().filter(|(_, job)| !job.is_running);
-        let Some((name, job)) = pending.min_by_key(|(_, job)| job.due) else { return Err(None) };
-        if job.due > Some(Instant::now()) {
+        let Some((name, job)) = pending.min_by_key(|(_, job)| (job.due, job.number)) else {
+            return Err(None);
+        };
+        if job.due > Some(self.now()) {
             return Err(job.due);
         }
         job.due = None;
@@ -118,25 +150,28 @@ impl JobQueue {
     /// Ends a run. If events still wait for the job, it runs again after a pause.
     pub fn finish(&self, name: &str, end: RunEnd) {
         let mut jobs = self.jobs.lock();
-        let Some(Job { due, mut undecided_since, .. }) = jobs.remove(name) else { return };
+        let Some(Job { number, due, mut undecided_since, .. }) = jobs.remove(name) else { return };
+        let now = self.now();
+        let is_random = self.simulated_time.lock().is_none();
         let pause = match end {
             RunEnd::Done => {
                 undecided_since = None;
                 None
             }
             RunEnd::Undecided => {
-                let undecided_for = undecided_since.get_or_insert_with(Instant::now).elapsed();
-                Some(with_jitter(MAX_PAUSE.min(FIRST_PAUSE + undecided_for)))
+                let undecided_for = now - *undecided_since.get_or_insert(now);
+                let pause = MAX_PAUSE.min(FIRST_PAUSE + undecided_for);
+                Some(if is_random { with_jitter(pause) } else { pause })
             }
             RunEnd::RateLimited => {
                 let spread = (SPREAD_PER_JOB * jobs.len() as u32).min(MAX_SPREAD);
-                Some(FIRST_PAUSE + spread.mul_f64(rand::random()))
+                Some(FIRST_PAUSE + spread.mul_f64(if is_random { rand::random() } else { 0.5 }))
             }
         };
         // A job that was queued again during its run gets no pause.
-        let due = due.or(pause.map(|pause| Instant::now() + pause));
+        let due = due.or(pause.map(|pause| now + pause));
         if due.is_some() {
-            jobs.insert(name.to_owned(), Job { due, is_running: false, undecided_since });
+            jobs.insert(name.to_owned(), Job { number, due, is_running: false, undecided_since });
             self.changed.notify_one();
         }
     }

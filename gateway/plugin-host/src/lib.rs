@@ -21,7 +21,7 @@
 //!
 //! [`PluginChain::watch`] loads changed plugins in the background, and [`PluginChain::apply`] evaluates stored
 //! events again. [`PluginChain::run_background`] runs jobs, timers and downloads.
-//! [`package`] installs plugins, and [`test_run`] runs one for `plugin test`.
+//! [`package`] installs plugins, and [`test_run`] runs one alone for `plugin test`.
 
 mod chain;
 pub mod config;
@@ -39,6 +39,7 @@ mod scripted_http;
 mod shadow_waits;
 mod summary;
 pub mod test_run;
+mod trace;
 pub mod used_lists;
 mod wasm;
 

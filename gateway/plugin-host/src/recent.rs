@@ -36,11 +36,14 @@ pub enum LogAction {
     Failed,
     Hide,
     Hold,
+    Keep,
     NarrowQuery,
     Output,
     Reject,
     RejectQuery,
+    RejectVisit,
     Release,
+    Rotate,
     Route,
     ShadowReject,
 }
@@ -213,6 +216,18 @@ impl Recent {
         };
         let text = text.into();
         buffer.push(Record { number, at: unix_now(), action, shadow, text, case, is_confidential });
+    }
+
+    /// A position for [`Self::output_after`].
+    pub fn position(&self) -> u64 {
+        self.0.lock().totals.values().sum()
+    }
+
+    /// The first lines of output after a position.
+    pub fn output_after(&self, position: u64, max_lines: usize) -> Vec<String> {
+        let state = self.0.lock();
+        let later = state.output.records.iter().filter(|record| record.number > position);
+        later.take(max_lines).map(|record| record.text.to_string()).collect()
     }
 
     pub fn read(&self, selection: LogSelection) -> LogPage {

@@ -8,13 +8,14 @@ use std::{
     io::{self, IsTerminal},
 };
 
-use tracing::{Level, Metadata};
+use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::{
-    EnvFilter,
+    EnvFilter, Layer,
     field::RecordFields,
     filter::{ParseError, filter_fn},
     fmt::format::{DefaultFields, FormatFields, Writer},
     layer::SubscriberExt,
+    registry::LookupSpan,
     util::SubscriberInitExt,
 };
 
@@ -87,8 +88,43 @@ pub(super) fn init_quietly() -> Result<(), LoggingError> {
 }
 
 /// Sets up logging for `plugin test`, with all messages of the plugin.
-pub(super) fn init_for_plugins() -> Result<(), LoggingError> {
-    init_with(filter(std::env::var(VARIABLE), PLUGIN_TEST_FILTER)?)
+pub(super) fn init_for_plugin_test(shows_compiling: bool) -> Result<(), LoggingError> {
+    let filter = filter(std::env::var(VARIABLE), PLUGIN_TEST_FILTER)?;
+    let logger = tracing_subscriber::registry()
+        .with(
+            text_layer()
+                .with_filter(filter)
+                .with_filter(filter_fn(|line| !is_about_compiling(line))),
+        )
+        .with(shows_compiling.then(compiling_layer));
+    logger.try_init().map_err(|_| LoggingError::Twice)
+}
+
+/// Sets up logging for other commands that may compile a plugin. It shows only that.
+pub(super) fn init_for_compiling() -> Result<(), LoggingError> {
+    tracing_subscriber::registry()
+        .with(compiling_layer())
+        .try_init()
+        .map_err(|_| LoggingError::Twice)
+}
+
+/// Prints the compiler's progress, and why its result is not cached, as plain lines.
+fn compiling_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
+    let layer = tracing_subscriber::fmt::layer().fmt_fields(EscapedFields).with_writer(io::stderr);
+    let plain = layer.with_ansi(false).without_time().with_level(false).with_target(false);
+    plain.with_filter(filter_fn(is_about_compiling).with_max_level_hint(Level::INFO))
+}
+
+fn is_about_compiling(line: &Metadata<'_>) -> bool {
+    let module = line.target().strip_prefix("nostr_gateway_plugin_host::wasm::");
+    matches!(module, Some("engine" | "compile_cache")) && *line.level() <= Level::INFO
+}
+
+fn text_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
+    tracing_subscriber::fmt::layer()
+        .fmt_fields(EscapedFields)
+        .with_writer(log_queue::writer)
+        .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
 }
 
 fn filter(variable: Result<String, VarError>, default: &str) -> Result<EnvFilter, LoggingError> {
@@ -104,12 +140,9 @@ fn quiet_filter(variable: Result<String, VarError>) -> Result<EnvFilter, Logging
 }
 
 fn init_with(filter: EnvFilter) -> Result<(), LoggingError> {
-    tracing_subscriber::fmt()
-        .fmt_fields(EscapedFields)
-        .with_env_filter(filter)
-        .with_writer(log_queue::writer)
-        .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
-        .finish()
+    tracing_subscriber::registry()
+        .with(text_layer())
+        .with(filter)
         .with(filter_fn(has_no_content))
         .with(crate::gossip::HideDroppedEndpoint)
         .try_init()

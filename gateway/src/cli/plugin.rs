@@ -17,31 +17,33 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{Failure, GlobalArgs, Outcome, Output, PreviewFlags, Session, session};
+use super::{Failure, GlobalArgs, Outcome, Output, PreviewFlags, Session, logging, session};
 use crate::{
     audit::Actor,
     commands::{
         hiding::Hidden,
         plugin::{
             PluginForget, PluginLift, PluginList, PluginLog, PluginRescan, PluginShow, Plugins,
-            choices::VersionChange, details, removal, requirements, state, table_of,
+            choices::VersionChange, details, removal, requirements,
+            settings::compile_cache_of_author, state, table_of,
         },
         preview::Preview,
     },
     permissions::Trust,
     pipeline::sending::KeptBackCause,
     plugins::{
-        self, ManifestSummary, PluginDetails, PluginState,
+        self, CompileCache, ManifestSummary, PluginDetails, PluginState,
         package::{
             grant_changes::{self, GrantChange},
             grants::{Grants, listed},
             install::Package,
             installed,
-            manifest::Capability,
+            manifest::{self, Capability, Manifest},
+            sources,
         },
     },
     plural::pluralize,
-    store,
+    store, terminal,
 };
 
 #[derive(Debug, Subcommand)]
@@ -147,9 +149,9 @@ pub enum PluginCommand {
     },
     /// Run a plugin on a file of events, without installing it
     ///
-    /// Runs with the gateway's sandbox, scope and limits, and with all capabilities granted. The clock is set
-    /// to the time of each event. Exit code 1: the output differs from the golden file, or, without one, a
-    /// call failed.
+    /// Runs the gateway's own code on a temporary store, with only this plugin, all its capabilities, and no
+    /// network. That includes jobs, the timer and later hiding. The clock is set to the time of each event. Exit
+    /// code 1: the output differs from the golden file, or, without one, a call failed.
     Test(test::TestArgs),
 }
 
@@ -169,8 +171,33 @@ fn capability(name: &str) -> Result<Capability, String> {
     })
 }
 
+impl PluginCommand {
+    /// The commands that may compile a plugin show the progress, unless a program reads their output.
+    fn init_logging(&self) -> Outcome {
+        let result = match self {
+            Self::Test(args) => logging::init_for_plugin_test(!args.output.json),
+            Self::Add(versions::AddArgs { output, .. })
+            | Self::Update { output, .. }
+            | Self::Rollback(Plugin { output, .. })
+            | Self::Set(settings::SetArgs { plugin: Plugin { output, .. }, .. })
+            | Self::Config(settings::ConfigArgs { plugin: Plugin { output, .. }, .. })
+            | Self::Check { output, .. }
+            | Self::Pack { output, .. }
+                if !output.json =>
+            {
+                logging::init_for_compiling()
+            }
+            _ => Ok(()),
+        };
+        result.map_err(|error| Failure::other(error.to_string()))
+    }
+}
+
 pub(super) fn run(command: PluginCommand, global: &GlobalArgs) -> Outcome {
+    command.init_logging()?;
     let dirs = || PluginDirs::find(global);
+    let cache = || compile_cache_of_author(session::data_dir(global).ok().as_deref());
+
     let (result, output) = match command {
         PluginCommand::List(output) => (dirs()?.list(), output),
         PluginCommand::Show(Plugin { id, output }) => (dirs()?.show(&id), output),
@@ -207,11 +234,11 @@ pub(super) fn run(command: PluginCommand, global: &GlobalArgs) -> Outcome {
         }
         PluginCommand::Disable(Plugin { id, output }) => (dirs()?.disable(&id), output),
         PluginCommand::Apply(args) => return apply::apply(args, global),
-        PluginCommand::Check { path, output } => (check(&path), output),
+        PluginCommand::Check { path, output } => (check(&path, &cache()), output),
         PluginCommand::New(args) => (scaffold::new(&args), args.output),
         PluginCommand::Build(args) => (build::build(&args), args.output),
-        PluginCommand::Pack { path, output } => (pack::pack(&path), output),
-        PluginCommand::Test(args) => return test::test(&args),
+        PluginCommand::Pack { path, output } => (pack::pack(&path, &cache()), output),
+        PluginCommand::Test(args) => return test::test(&args, &cache()),
     };
     let CommandOutput { json, text } = result.map_err(|CommandFailure(why)| Failure::other(why))?;
     output.print(json, || text)
@@ -279,6 +306,8 @@ impl PluginDirs {
                 (json!(plugins), plugins.into_iter().map(|plugin| plugin.summary).collect(), remark)
             }
         };
+        plugins.iter().for_each(|plugin| self.warn_of_stale_build(&plugin.id));
+
         let text = if plugins.is_empty() {
             format!("there is no plugin in {dir}\n")
         } else {
@@ -286,6 +315,15 @@ impl PluginDirs {
         };
         let json = json!({ "running": self.running.is_some(), "dir": self.dir, "plugins": json });
         Ok(CommandOutput { json, text: text + &remark })
+    }
+
+    /// An author may develop a plugin inside the plugins folder, or link to it from there.
+    fn warn_of_stale_build(&self, id: &str) {
+        let Ok(Some(folder)) = installed::find(&self.dir, id) else { return };
+        let Ok(manifest) = Manifest::read(&folder.join(manifest::FILE_NAME)) else { return };
+        if !manifest.is_program() {
+            warn_of_stale_build(sources::stale_build(&folder.join(manifest.file)).as_deref());
+        }
     }
 
     fn details(&self, id: &str) -> Result<PluginDetails, CommandFailure> {
@@ -298,6 +336,8 @@ impl PluginDirs {
 
     fn show(&self, id: &str) -> Result<CommandOutput, CommandFailure> {
         let plugin = self.details(id)?;
+        self.warn_of_stale_build(id);
+
         let mut text = details(&plugin);
         if self.running.is_none() {
             text += &format!("\nno gateway is running in {}\n", self.data_dir.display());
@@ -462,8 +502,22 @@ fn in_folder(folder: &Path, name: &str) -> PathBuf {
     if folder == Path::new(".") { PathBuf::from(name) } else { folder.join(name) }
 }
 
-fn check(path: &Path) -> Result<CommandOutput, CommandFailure> {
-    let package = Package::read(path)?;
+/// Reads a plugin that is not installed, and warns if it was built before the last edit.
+fn read_package(path: &Path, cache: &CompileCache) -> Result<Package, CommandFailure> {
+    let mut package = Package::read(path)?;
+    package.cache = cache.clone();
+    warn_of_stale_build(package.stale_build.as_deref());
+    Ok(package)
+}
+
+fn warn_of_stale_build(warning: Option<&str>) {
+    if let Some(warning) = warning {
+        eprintln!("warning: {}", terminal::escape(warning));
+    }
+}
+
+fn check(path: &Path, cache: &CompileCache) -> Result<CommandOutput, CommandFailure> {
+    let package = read_package(path, cache)?;
     let described = ManifestSummary::new(&package.manifest, &Grants::default());
     let outcome = if package.manifest.is_program() {
         package.check_program()?;

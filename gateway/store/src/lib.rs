@@ -190,7 +190,28 @@ impl Store {
     /// When the database cannot be opened again, or the thread cannot be started.
     pub fn start_maintenance(&self, retention: &[RetentionConfig]) -> Result<(), OpenError> {
         let path = self.data_dir.join("gateway.db");
-        let maintenance = Maintenance::new(
+        let (maintenance, stop) =
+            self.maintenance(retention).map_err(|e| OpenError::sqlite(&path, &e))?;
+        let maintenance = maintenance.start(stop).map_err(|e| OpenError::system(&path, &e))?;
+        let mut background = self.background.lock();
+        background.maintenance = Some(maintenance);
+        Ok(())
+    }
+
+    /// Removes the expired events now, in a store without a maintenance thread. Blocks.
+    ///
+    /// # Errors
+    /// When the database cannot be read or written.
+    pub fn remove_expired(&self) -> Result<(), StoreError> {
+        let (maintenance, _stop) = self.maintenance(&[])?;
+        maintenance.expire()
+    }
+
+    fn maintenance(
+        &self,
+        retention: &[RetentionConfig],
+    ) -> rusqlite::Result<(Maintenance, crossbeam_channel::Sender<()>)> {
+        Maintenance::new(
             &self.data_dir,
             &self.config,
             retention,
@@ -198,12 +219,7 @@ impl Store {
             self.memory.clone(),
             self.metrics.clone(),
             &self.retention_filter,
-        );
-        let (maintenance, stop) = maintenance.map_err(|e| OpenError::sqlite(&path, &e))?;
-        let maintenance = maintenance.start(stop).map_err(|e| OpenError::system(&path, &e))?;
-        let mut background = self.background.lock();
-        background.maintenance = Some(maintenance);
-        Ok(())
+        )
     }
 
     /// Sets the fingerprint of the current limits, plugins and retention. If it has changed, forgets which

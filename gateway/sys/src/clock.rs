@@ -2,6 +2,7 @@
 
 use std::{
     cell::Cell,
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -15,6 +16,10 @@ enum Clock {
     Tokio(u64, Instant),
 }
 
+/// The time of all threads that follow the system's clock, in Unix seconds, unless it is [`NOT_SIMULATED`].
+static SIMULATED: AtomicU64 = AtomicU64::new(NOT_SIMULATED);
+const NOT_SIMULATED: u64 = u64::MAX;
+
 thread_local! {
     static CLOCK: Cell<Clock> = const { Cell::new(Clock::System) };
 }
@@ -27,13 +32,21 @@ pub fn unix_now() -> u64 {
 /// Like [`unix_now`], with fractions of a second.
 pub fn since_epoch() -> Duration {
     match CLOCK.get() {
-        Clock::System => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+        Clock::System => match SIMULATED.load(Ordering::Relaxed) {
+            NOT_SIMULATED => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+            seconds => Duration::from_secs(seconds),
+        },
         Clock::Frozen(seconds) => Duration::from_secs(seconds),
         Clock::Tokio(seconds, at) => Duration::from_secs(seconds) + at.elapsed(),
     }
 }
 
-/// Freezes this thread's clock. Tests of plugins use this to always get the same result for old events.
+/// Stops the clock of the whole process at this time. Only the command `plugin test` may do that.
+pub fn simulate(seconds: u64) {
+    SIMULATED.store(seconds.min(NOT_SIMULATED - 1), Ordering::Relaxed);
+}
+
+/// Freezes this thread's clock, for unit tests.
 pub fn freeze_at(seconds: u64) {
     CLOCK.set(Clock::Frozen(seconds));
 }

@@ -33,9 +33,15 @@ impl SecretRotation for RotateByAge {
         if topic.now.saturating_sub(topic.since) < self.max_age {
             return Decision::Keep;
         }
+
+        // The gateway records these lines as the reason.
+        log::info(&format!("the secret is older than max_age ({} s)", self.max_age));
         let exclude = self.unseen(&topic);
         if !exclude.is_empty() {
-            log::info(&format!("excluding {} inactive members", exclude.len()));
+            let limit = self.drop_unseen_after;
+            log::info(&format!(
+                "excluding members absent for more than drop_unseen_after ({limit} s)"
+            ));
         }
         Decision::Rotate(Plan { grace: self.grace, exclude })
     }
@@ -109,13 +115,14 @@ mod tests {
         assert_eq!(plugin.decide(topic(100_000_000 - MAX_AGE + 1)), Decision::Keep);
         let nobody = Plan { grace: GRACE, exclude: Vec::new() };
         assert_eq!(plugin.decide(topic(100_000_000 - MAX_AGE)), Decision::Rotate(nobody));
-        assert_eq!(gateway.log(), [""; 0]);
+        assert_eq!(gateway.log(), ["info: the secret is older than max_age (2592000 s)"]);
 
         let gateway = gateway.with_config("drop_unseen_after", 3_600).with_config("max_age", 5);
         let mut plugin = gateway.start_secret_rotation::<RotateByAge>().unwrap();
         let without = Plan { grace: GRACE, exclude: vec!["gone".to_owned()] };
         assert_eq!(plugin.decide(topic(100_000_000 - 5)), Decision::Rotate(without));
-        assert_eq!(gateway.log(), ["info: excluding 1 inactive members"]);
+        let reason = "info: excluding members absent for more than drop_unseen_after (3600 s)";
+        assert_eq!(gateway.log().last().unwrap(), reason);
 
         let refused = |key, value: i64| {
             let gateway = Gateway::new().with_config(key, value);

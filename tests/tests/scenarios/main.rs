@@ -84,6 +84,8 @@ mod plugin_programs;
 mod plugin_queries;
 mod plugin_review;
 mod plugin_scripts;
+mod plugin_test_agreement;
+mod plugin_test_runs;
 mod plugin_topic_router;
 mod plugin_verdicts;
 mod plugin_web_of_trust;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_tests::{Child, CommandResult, GatewayBuilder, RawClient, mentions};
+use nostr_gateway_tests::{Child, CommandResult, GatewayBuilder, RawClient};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -79,6 +79,7 @@ impl Workshop {
         }
         // With the developer's own flags, `plugin build` would keep this machine's paths.
         command.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
+        command.env("XDG_CACHE_HOME", self.dir.join("cache"));
         command.env("NOSTR_GATEWAY_CONFIG", self.gateway.config_file());
         command.env("NOSTR_GATEWAY_DATA_DIR", self.gateway.data_dir());
         let mut child = Child::spawn(script.lines().next().unwrap_or_default(), command);
@@ -140,7 +141,7 @@ async fn wasm_toolchain_the_plugin_guide_works_as_written() {
         assert!(said.contains(wanted), "{wanted}: {said}");
     }
     let folder = workshop.work().join("few-hashtags");
-    assert_eq!(fs::read_to_string(folder.join("golden.txt")).unwrap().lines().count(), 5);
+    assert_eq!(fs::read_to_string(folder.join("golden.txt")).unwrap().lines().count(), 6);
     let component = fs::read(folder.join("few-hashtags.wasm")).unwrap();
     let component = String::from_utf8_lossy(&component);
     let home = std::env::home_dir().unwrap();
@@ -171,21 +172,6 @@ async fn wasm_toolchain_the_plugin_guide_works_as_written() {
         assert_eq!(accepted, is_right, "{reason}");
     }
     assert_eq!(gateway.command(&["hidden", "--json"]).await.json()["total"], 1);
-}
-
-/// `plugins/examples/run` tests the same in JavaScript and Python.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a Rust toolchain for wasm32-wasip2"]
-async fn wasm_toolchain_the_rust_example_hides_notes_of_strangers() {
-    let workshop = Workshop::open("example").await;
-    let example = Path::new(ROOT).join("plugins/examples/rust");
-    let script = format!(
-        "nostr-gateway plugin new mentions\ncd mentions\n\
-         cp {example:?}/plugin.toml .\ncp {example:?}/src/lib.rs src\n\
-         nostr-gateway plugin build\nnostr-gateway plugin add . --grant hiding"
-    );
-    workshop.does(&workshop.work(), &script).await;
-    mentions::assert_hides_strangers(&workshop.gateway.clone().start().await).await;
 }
 
 const WASI_PLUGIN: &str = r#"

@@ -399,6 +399,35 @@ async fn a_plugin_rotates_and_the_members_follow() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_absence_of_the_admin_is_not_that_of_a_member() {
+    let mut a = builder("A", None).rotate_by_age(2).drop_unseen_after(20).start().await;
+    a.command(&["topic", "create", "den", "--private"]).await.assert_success();
+    let mut b = joined("B", None, &invite(&a, false).await).await;
+    let joined_in = epoch(&a).await;
+    poll_until("B is on a roster", SOON, async || (epoch(&a).await > joined_in).then_some(()))
+        .await;
+
+    a.interrupt().await;
+    b.sigkill().await;
+    let stopped_at = events::now();
+    poll_until("the limit has passed", SOON, async || {
+        (events::now() > stopped_at + 21).then_some(())
+    })
+    .await;
+
+    // The first rotation after the start keeps B. It goes once this gateway has missed it for the whole time.
+    let a = a.restart().await;
+    let started_at = events::now();
+    let removal = poll_until("B is removed", Duration::from_secs(120), async || {
+        let audit = std::fs::read_to_string(a.data_dir().join("audit.jsonl")).unwrap();
+        serde_json::from_str::<Value>(audit.lines().find(|line| line.contains(&b.endpoint))?).ok()
+    })
+    .await;
+    assert!(removal["at"].as_u64().unwrap() >= started_at + 10, "{removal}");
+    assert!(removal["details"]["removed"][0]["absent_s"].as_u64().unwrap() > 20, "{removal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_plugin_excludes_inactive_members() {
     let dht = Testnet::on_loopback(DHT_TESTNET).await;
     let a = builder("A", Some(&dht)).rotate_by_age(10).drop_unseen_after(8).start().await;
@@ -426,7 +455,15 @@ async fn a_plugin_excludes_inactive_members() {
     })
     .await;
     let without_c = epoch(&a).await;
-    a.log_line(SOON, |line| line.contains("excluding 1 inactive members")).await;
+
+    // Both records name the member and the reason.
+    let names_c = |line: &str| line.contains(&c.endpoint) && line.contains("drop_unseen_after");
+    poll_until("the removal is recorded", SOON, async || {
+        let log = a.command(&["plugin", "log", "rotate-by-age"]).await.stdout;
+        let audit = std::fs::read_to_string(a.data_dir().join("audit.jsonl")).unwrap();
+        (log.lines().any(names_c) && audit.lines().any(names_c)).then_some(())
+    })
+    .await;
 
     // B was seen all the time, and still has access.
     poll_until("B follows", SOON, async || (epoch(&b).await >= without_c).then_some(())).await;

@@ -20,7 +20,10 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{gossip_connection::probe, stack::StackHandle};
-use crate::topics::registry::TopicRegistry;
+use crate::{
+    config::{EndpointConfig, IrohRelays},
+    topics::registry::TopicRegistry,
+};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection is silent when what we sent has had no answer for this long, or after two keep-alive intervals
@@ -40,6 +43,9 @@ const SLEEP_S: u64 = 15;
 /// If no iroh relay was connected for this long, the way to the internet may have been down. This machine's
 /// interfaces do not show that.
 const OFFLINE_AFTER: Duration = Duration::from_secs(10);
+
+/// The interface of the default route, and the addresses of this machine.
+type Routing = (Option<String>, BTreeSet<IpAddr>);
 
 /// Watches the interfaces, the clock, the iroh relay and all connections.
 pub struct NetworkMonitor {
@@ -108,8 +114,8 @@ impl NetworkMonitor {
     }
 
     /// Runs until shutdown. An endpoint on loopback does not depend on the interfaces.
-    pub async fn run(mut self, is_on_loopback: bool, token: CancellationToken) {
-        let monitor = if is_on_loopback {
+    pub async fn run(mut self, config: EndpointConfig, token: CancellationToken) {
+        let monitor = if config.bind.ip().is_loopback() {
             None
         } else {
             netmon::Monitor::new()
@@ -137,6 +143,7 @@ impl NetworkMonitor {
                         self.changed("the machine slept, or its clock was set");
                     }
                     self.check_relay();
+                    self.report_online(&config, known.as_ref());
                     if self.check() {
                         sleep(NEIGHBOR_DOWN_DELAY).await;
                     }
@@ -164,6 +171,16 @@ impl NetworkMonitor {
             self.stack.connection_tracker().backoff.reset();
             self.topics.each(|topic| topic.state.search.restart());
         }
+    }
+
+    /// An iroh relay proves that the internet works. A gateway without any knows only its own interfaces.
+    fn report_online(&self, config: &EndpointConfig, routing: Option<&Routing>) {
+        let is_online = if config.iroh_relays == IrohRelays::Disabled {
+            routing.is_none_or(|(_, addresses)| !addresses.is_empty())
+        } else {
+            self.offline_since.is_none()
+        };
+        self.stack.set_online(is_online);
     }
 
     /// Records which connections have received packets. Returns the time of the sample.
@@ -246,7 +263,7 @@ impl NetworkMonitor {
 
 /// What decides how this machine reaches others. Interfaces without an address, such as those of containers,
 /// come and go without an effect.
-fn routing(state: netmon::State) -> (Option<String>, BTreeSet<IpAddr>) {
+fn routing(state: netmon::State) -> Routing {
     (state.default_route_interface, state.local_addresses.regular.into_iter().collect())
 }
 

@@ -1,6 +1,9 @@
 //! What all topics share: the endpoint, its connections and the gossip swarms.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use iroh::Endpoint;
 use nostr_gateway_pipeline::metrics::Metrics;
@@ -14,6 +17,7 @@ pub struct StackHandle {
     connection_tracker: ConnectionTracker,
     network_changes: watch::Sender<()>,
     ticks: watch::Sender<()>,
+    is_online: AtomicBool,
 }
 
 impl StackHandle {
@@ -23,8 +27,8 @@ impl StackHandle {
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
         let gossip = GossipIo::new(endpoint.clone(), connection_tracker.clone(), metrics);
-        let (network_changes, ticks) = Default::default();
-        Arc::new(Self { endpoint, gossip, connection_tracker, network_changes, ticks })
+        let (network_changes, ticks, is_online) = Default::default();
+        Arc::new(Self { endpoint, gossip, connection_tracker, network_changes, ticks, is_online })
     }
 
     pub const fn connection_tracker(&self) -> &ConnectionTracker {
@@ -39,6 +43,15 @@ impl StackHandle {
     /// Notifies when the machine has changed its network, or has slept.
     pub fn network_changes(&self) -> watch::Receiver<()> {
         self.network_changes.subscribe()
+    }
+
+    /// Whether other gateways could reach this one at the network monitor's last check.
+    pub fn is_online(&self) -> bool {
+        self.is_online.load(Ordering::Relaxed)
+    }
+
+    pub fn set_online(&self, is_online: bool) {
+        self.is_online.store(is_online, Ordering::Relaxed);
     }
 
     pub fn tick(&self) {

@@ -13,9 +13,10 @@
 //! - `room.rs` records writers, and reports the people of the topic's room.
 //! - `removals.rs` withdraws what removed members have delivered, and `refusals.rs` notices our own removal.
 //! - `mailbox/` exchanges events and rosters through relays, with members that are offline.
-//! - `rotation.rs` asks plugins when to rotate a secret.
+//! - `rotation.rs` asks plugins when to rotate a secret, and `absences.rs` counts for them how long members are away.
 //! - `epoch_swarm.rs` is the swarm of one epoch, and `epoch_sender.rs` sends events to the newest one.
 
+mod absences;
 mod actor;
 mod confirmation;
 mod epoch_sender;
@@ -46,6 +47,7 @@ mod stream;
 use iroh::EndpointId;
 use nostr_gateway_protocol::private::MemberId;
 
+pub use absences::count_absences;
 pub use actor::PrivateTopicActor;
 pub use confirmation::{Confirmation, Pause};
 pub use epoch_swarm::SwarmContext;
@@ -57,7 +59,7 @@ pub use members::{MemberList, MemberStatus, OpenInvite, saved_members};
 pub use readers::Readers;
 pub use registry::PrivateTopicRegistry;
 pub use restore::{PreviousTopics, after_restore, identity_of, keep_left_topics};
-pub use rotation::run;
+pub use rotation::run_rotations;
 pub use state::{PrivateStatus, PrivateTopic};
 pub use stream::HandshakeError;
 

@@ -35,6 +35,8 @@ pub struct Details {
     pub readers: BTreeMap<String, Readers>,
     /// For an admin: the members that each member says were excluded.
     pub disputes: BTreeMap<String, BTreeSet<String>>,
+    /// For an admin: the seconds since each member's last contact in which it could have been heard.
+    pub absences: BTreeMap<String, u64>,
     pub names: Names,
     /// The names for the holders of invites, by the public keys of these.
     pub invited: BTreeMap<String, String>,

@@ -64,6 +64,8 @@ pub async fn after_restore(
         }
         keep.secrets = secrets.clone();
         keep.details().mailbox.forget_progress();
+        // A member may have been in contact after the backup was made.
+        keep.details().absences.clear();
         keep.details().was_restored |= epochs.is_unconfirmed();
         keep.details().is_catching_up |= epochs.is_unconfirmed() || !aside.knows_ids;
         keep.save(&epochs, &epochs).await?;

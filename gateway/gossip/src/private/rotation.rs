@@ -1,26 +1,30 @@
-//! Periodically asks plugins whether to rotate the secret of a private topic.
+//! Periodically asks plugins whether to rotate the secret of a private topic, and records what they have changed.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
+use std::{sync::Arc, time::Duration};
+
+use nostr_gateway_pipeline::{
+    Rotation, RotationMember, RotationPolicy, RotationQuery,
+    audit::{Actor, Audit, Ending},
 };
-
-use nostr_gateway_pipeline::{RotationAnswer, RotationPolicy};
-use nostr_gateway_protocol::private::{
-    MemberId,
-    epochs::{Command, Input, Output},
+use nostr_gateway_protocol::{
+    hex,
+    private::{
+        MemberId,
+        epochs::{Command, Input, Output},
+    },
 };
 use nostr_gateway_sys::{clock::unix_now, tasks};
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{error::PrivateTopicError, state::PrivateTopic};
+use super::state::PrivateTopic;
 use crate::topics::registry::TopicRegistry;
 
 /// Asks about every topic whose admin key this gateway has, until shutdown.
-pub async fn run(
+pub async fn run_rotations(
     registry: Arc<TopicRegistry>,
     policy: Arc<dyn RotationPolicy>,
+    audit: Audit,
     pause: Duration,
     token: CancellationToken,
 ) {
@@ -29,45 +33,98 @@ pub async fn run(
         if policy.is_empty() {
             continue;
         }
+
         for swarm in registry.all() {
-            let Some(private_topic) =
-                swarm.state.private_topic().filter(|private_topic| private_topic.is_admin())
-            else {
+            let Some(topic) = swarm.state.private_topic().filter(|topic| topic.is_admin()) else {
                 continue;
             };
-            // A neighbor counts as seen even if it sent nothing.
-            private_topic.mark_seen(swarm.state.neighbors().iter().map(super::member));
-            // Save the times, so that a restart does not make members look absent and get them excluded.
-            match private_topic.save().await {
-                Ok(()) => {}
-                Err(PrivateTopicError::Left) => continue,
-                Err(error) => tracing::warn!(%error, "cannot save the last-seen times of members"),
+
+            // The absences must add up, also on a gateway that runs only briefly.
+            if let Err(error) = topic.save_details().await {
+                tracing::warn!(%error, "cannot save the absences of members");
             }
-            ask(private_topic, &policy).await;
+            ask(topic, &policy, &audit).await;
         }
     }
 }
 
-async fn ask(private_topic: &Arc<PrivateTopic>, policy: &Arc<dyn RotationPolicy>) {
-    let Some(query) = private_topic.rotation_query(unix_now()) else { return };
-    let members: BTreeMap<String, MemberId> =
-        private_topic.others().into_iter().map(|member| (member.to_string(), member)).collect();
-    let policy = policy.clone();
-    let name = query.name.clone();
-    let Ok(answer) = tasks::blocking(move || policy.decide(&query)).await else { return };
-    let RotationAnswer::Rotate { grace, exclude } = answer else { return };
-    let exclude: BTreeSet<_> = exclude.iter().filter_map(|id| members.get(id).copied()).collect();
-    let left_out = exclude.len();
-    match private_topic.step(Input::Command(Command::Rotate { exclude, grace })).await {
-        Ok(outputs) => {
-            for output in outputs {
-                if let Output::Refused(refusal) = output {
-                    tracing::warn!(topic = %name, %refusal, "refused a plugin's rotation");
-                    return;
-                }
-            }
-            tracing::info!(topic = %name, left_out, grace, "a plugin rotated a topic's secret");
+async fn ask(topic: &Arc<PrivateTopic>, policy: &Arc<dyn RotationPolicy>, audit: &Audit) {
+    let Some(query) = topic.rotation_query(unix_now()) else { return };
+    let decide = {
+        let (policy, query) = (policy.clone(), query.clone());
+        move || policy.decide(&query)
+    };
+    let Ok(Some(rotation)) = tasks::blocking(decide).await else { return };
+
+    let entry = audit.begin(Actor::Plugin, "topic_rotate", audit_details(&query, &rotation));
+    let result = rotate(topic, &rotation).await;
+    entry.finish(if result.is_ok() { Ending::Done } else { Ending::Failed }).await;
+
+    let Rotation { plugin, grace, excluded, .. } = &rotation;
+    let name = &query.name;
+    match &result {
+        Ok(()) => {
+            let left_out = excluded.len();
+            tracing::info!(topic = %name, %plugin, left_out, grace, "a plugin rotated a topic's secret");
         }
-        Err(error) => tracing::warn!(topic = %name, %error, "a plugin's rotation failed"),
+        Err(error) => tracing::warn!(topic = %name, %plugin, %error, "a plugin's rotation failed"),
+    }
+    policy.record(&query, &rotation, result);
+}
+
+async fn rotate(topic: &Arc<PrivateTopic>, rotation: &Rotation) -> Result<(), String> {
+    let ids = rotation.excluded.iter().filter_map(|member| hex::decode(&member.id));
+    let command = Command::Rotate { exclude: ids.map(MemberId).collect(), grace: rotation.grace };
+
+    let outputs = topic.step(Input::Command(command)).await.map_err(|error| error.to_string())?;
+    for output in outputs {
+        if let Output::Refused(refusal) = output {
+            return Err(refusal.to_string());
+        }
+    }
+    Ok(())
+}
+
+fn audit_details(query: &RotationQuery, rotation: &Rotation) -> Value {
+    let removed = rotation.excluded.iter().map(|member| {
+        let RotationMember { id, name, last_seen, absent_s, .. } = member;
+        json!({ "id": id, "name": name, "last_seen": last_seen, "absent_s": absent_s })
+    });
+
+    json!({
+        "name": query.name,
+        "plugin": rotation.plugin,
+        "reason": rotation.reason,
+        "grace": rotation.grace,
+        "removed": Vec::from_iter(removed),
+    })
+}
+
+impl PrivateTopic {
+    /// Returns the input for a rotation policy, or `None` if this gateway may not sign a roster now.
+    fn rotation_query(&self, now: u64) -> Option<RotationQuery> {
+        let epochs = self.epochs.load();
+        let roster = epochs.roster().filter(|_| self.may_sign(&epochs))?;
+        let seen = self.keep.seen().clone();
+        let details = self.keep.details();
+
+        let members = epochs.members().into_iter().map(|member| {
+            let id = member.to_string();
+            RotationMember {
+                name: details.names.names.get(&id).cloned(),
+                is_self: member == self.me,
+                since: epochs.member_since(member),
+                last_seen: seen.get(&member).copied(),
+                absent_s: details.absences.get(&id).copied().unwrap_or(0),
+                id,
+            }
+        });
+        Some(RotationQuery {
+            name: self.name().clone(),
+            epoch: roster.place().epoch,
+            since: epochs.epoch_since()?,
+            now,
+            members: members.collect(),
+        })
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use nostr_gateway_pipeline::{PrivateTopics, RotationMember, RotationQuery};
+use nostr_gateway_pipeline::PrivateTopics;
 use nostr_gateway_protocol::{
     TopicName, hex,
     private::{
@@ -384,35 +384,19 @@ impl PrivateTopic {
         let epochs = self.epochs.load();
         let mut seen = self.keep.seen();
         seen.retain(|member, _| epochs.is_member(*member));
+        let mut returned = Vec::new();
         for peer in peers {
-            if epochs.is_member(peer) {
-                seen.insert(peer, at);
+            // A letter that is read again is no new contact.
+            if epochs.is_member(peer) && seen.insert(peer, at) != Some(at) {
+                returned.push(peer);
             }
         }
         drop(seen);
+
+        returned.into_iter().for_each(|member| self.end_absence(member));
         if !was_confirmed && self.is_confirmed() {
             self.changed.notify_one();
         }
-    }
-
-    /// Returns the input for a rotation policy, or `None` without the admin's key.
-    pub fn rotation_query(&self, now: u64) -> Option<RotationQuery> {
-        let epochs = self.epochs.load();
-        let roster = epochs.roster().filter(|_| self.may_sign(&epochs))?;
-        let seen = self.keep.seen();
-        let members = epochs.members().into_iter().map(|id| RotationMember {
-            id: id.to_string(),
-            is_self: id == self.me,
-            since: epochs.member_since(id),
-            last_seen: seen.get(&id).copied(),
-        });
-        Some(RotationQuery {
-            name: self.name().clone(),
-            epoch: roster.place().epoch,
-            since: epochs.epoch_since()?,
-            now,
-            members: members.collect(),
-        })
     }
 
     pub fn status(&self) -> PrivateStatus {

@@ -5,7 +5,7 @@ use nostr_gateway_protocol::{
 };
 
 use super::{
-    Forward, Shared,
+    Forward, Shared, Signatures,
     checked::{Checked, Obstacle},
     obsolete,
     store_answers::{deleted, read_failure, removed, vanished},
@@ -93,7 +93,7 @@ pub(super) fn check(
         obstacle => obstacle.map(|(obstacle, _)| obstacle),
     };
 
-    let event = verify(event, verifier)?;
+    let event = verify(event, verifier, shared.signatures)?;
     let mut related = shared.writer.related(&event, &way.origin).map_err(read_failure)?;
     related.present = related.present.or(recent);
 
@@ -244,7 +244,18 @@ fn must_conceal(
     }
 }
 
-fn verify(event: Event, verifier: &mut Verifier) -> Result<VerifiedEvent, Answer> {
+fn verify(
+    event: Event,
+    verifier: &mut Verifier,
+    signatures: Signatures,
+) -> Result<VerifiedEvent, Answer> {
+    if signatures == Signatures::Optional
+        && event.sig == [0; 64]
+        && let Ok(unsigned) = VerifiedEvent::from_store(event.json())
+    {
+        return Ok(unsigned);
+    }
+
     verifier.verify(event).map_err(|error| {
         let reason = Reason::invalid(error.to_string());
         Answer::with(Outcome::Forged(reason.clone()), Grounds::unverified(Cause::Invalid, reason))

@@ -1,13 +1,14 @@
 //! One plugin in the chain, with its state and statistics.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::Instant,
 };
 
 use nostr_gateway_pipeline::{Audience, Context, PendingReview, Placement};
-use nostr_gateway_protocol::Event;
+use nostr_gateway_protocol::{Event, EventId, TopicName};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -20,6 +21,7 @@ use crate::{
     program::Program,
     recent::LogAction,
     summary::{PluginState, PluginSummary},
+    trace::Answer,
     wasm::{
         bindings::nostr_gateway::plugin::log::Level,
         capabilities::{HidingState, PluginLog},
@@ -59,6 +61,8 @@ pub struct ChainEntry {
     pub checks_queries: bool,
     /// The idle instances of its read hook.
     pub query_instances: Mutex<Vec<Instance>>,
+    /// For a rotation policy: what was last logged about each topic.
+    pub logged_decisions: Mutex<BTreeMap<TopicName, String>>,
 }
 
 pub enum Loaded {
@@ -135,6 +139,7 @@ impl ChainEntry {
             is_public_only: self.is_public_only,
             checks_queries: self.checks_queries,
             query_instances: Mutex::default(),
+            logged_decisions: Mutex::default(),
         };
         twin.log_broken(&self.folder.join(manifest::FILE_NAME));
         Arc::new(twin)
@@ -226,7 +231,20 @@ impl ChainEntry {
         if self.is_dry_run() && action != LogAction::Failed {
             log.print(Level::Info, &format!("dry run: would {action} {}: {text}", event.id));
         }
+        if action == LogAction::Failed {
+            log.trace.add(Some(event.id), || Answer::Failed(text.clone()));
+        }
         log.recent.add(action, text, self.is_dry_run(), Some((event, context)));
+    }
+
+    /// Like [`Self::record`], for a decision that is about no event.
+    pub fn record_text(&self, action: LogAction, text: String) {
+        self.log().inspect(|log| log.recent.add(action, text, self.is_dry_run(), None));
+    }
+
+    /// See [`crate::trace`].
+    pub fn trace(&self, event: Option<EventId>, answer: impl FnOnce() -> Answer) {
+        self.log().inspect(|log| log.trace.add(event, answer));
     }
 
     /// Logs a verdict, and returns the one that takes effect. Incoming events of owners are `exempt` from refusals.
@@ -237,6 +255,8 @@ impl ChainEntry {
         context: &Context<'_>,
         is_exempt: bool,
     ) -> Option<Verdict> {
+        self.trace(Some(event.id), || Answer::of_verdict(verdict.as_ref()));
+
         let record = |action, text| self.record(action, text, event, context);
         match verdict.as_ref()? {
             Verdict::Route(topics) if self.is_dry_run() => {

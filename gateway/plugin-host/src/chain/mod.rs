@@ -1,6 +1,6 @@
 //! The chain of plugins that evaluates events, in their configured order. Implements the pipeline's policy.
 
-mod background;
+pub(super) mod background;
 pub(super) mod call_metrics;
 pub(super) mod circuit_breaker;
 pub(super) mod entry;
@@ -108,9 +108,9 @@ impl PluginChain {
             }
         };
         let cache = setup.data_dir.as_deref().map(CompileCache::open).transpose();
-        let cache = cache.unwrap_or_else(|error| {
+        let cache = cache.map(Option::unwrap_or_default).unwrap_or_else(|error| {
             tracing::warn!("cannot cache compiled plugins: {error}; every start compiles them");
-            None
+            CompileCache::default()
         });
         let file = setup.data_dir.as_ref().map(|data_dir| data_dir.join(grants::FILE_NAME));
         let grants = file.as_deref().map(Stamp::of_file).unwrap_or_default();
@@ -142,13 +142,23 @@ impl PluginChain {
 
     /// A chain that loads nothing, and so accepts everything. It is for work that submits no event.
     pub fn unloaded(setup: ChainConfig, services: HostServices) -> Self {
-        let loader = Loader::new(None, setup.quarantine_after, services.clone());
-        let seen = SourceStamps {
-            folders: Vec::new(),
-            grants: Stamp::default(),
-            granted: Grants::default(),
-        };
-        let shared = Shared::new(setup, loader, services, ChainVersion::new(Vec::new()), seen);
+        let loader = Loader::new(CompileCache::default(), setup.quarantine_after, services.clone());
+        Self::of_entries(setup, loader, services, Vec::new())
+    }
+
+    /// A chain that has only this plugin, and no directory.
+    pub(super) fn alone(loader: Loader, services: HostServices, entry: Arc<ChainEntry>) -> Self {
+        Self::of_entries(ChainConfig::default(), loader, services, vec![entry])
+    }
+
+    fn of_entries(
+        setup: ChainConfig,
+        loader: Loader,
+        services: HostServices,
+        entries: Vec<Arc<ChainEntry>>,
+    ) -> Self {
+        let generation = ChainVersion::new(entries);
+        let shared = Shared::new(setup, loader, services, generation, SourceStamps::default());
         Self { shared: Arc::new(shared), rescans: Arc::default() }
     }
 
@@ -296,6 +306,10 @@ impl PluginChain {
         }
     }
 
+    pub(super) fn new_worker(&self) -> ChainWorker {
+        ChainWorker::new(Arc::clone(&self.shared))
+    }
+
     pub(super) fn generation(&self) -> Arc<ChainVersion> {
         self.shared.generation()
     }
@@ -311,7 +325,7 @@ impl PluginChain {
 
 impl Policy for PluginChain {
     fn worker(&self) -> Box<dyn PolicyWorker> {
-        Box::new(ChainWorker::new(Arc::clone(&self.shared)))
+        Box::new(self.new_worker())
     }
 
     fn has_plugins_for(&self, direction: Direction<'_>) -> bool {

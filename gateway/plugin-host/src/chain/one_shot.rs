@@ -7,17 +7,19 @@ use nostr_gateway_pipeline::metrics::{PluginIdLabels, PluginLabels};
 use super::{PluginChain, entry::ChainEntry};
 use crate::{
     recent::LogAction,
+    trace::Answer,
     wasm::{call_error::CallError, plugin::Plugin},
 };
 
 impl PluginChain {
-    /// Runs `ask`, which calls an instance, and counts the answer under the name that
-    /// `verdict` returns. Returns `None` if the plugin failed, or may not run at the moment.
+    /// Runs `ask`, which calls an instance, and counts its result under the name that `label` returns. `describe` is
+    /// for the trace. Returns `None` if the plugin failed, or may not run at the moment.
     pub(crate) fn ask_once<T>(
         &self,
         entry: &ChainEntry,
         ask: impl FnOnce(&Arc<Plugin>) -> Result<T, CallError>,
-        verdict: impl FnOnce(&T) -> &'static str,
+        label: impl FnOnce(&T) -> &'static str,
+        describe: impl FnOnce(&T) -> Answer,
     ) -> Option<T> {
         let count = |verdict| {
             let labels = PluginLabels { plugin: entry.id.clone(), verdict };
@@ -30,15 +32,17 @@ impl PluginChain {
         };
         let _span = tracing::debug_span!("plugin", name = %entry.id).entered();
         match ask(plugin) {
-            Ok(answer) => {
+            Ok(result) => {
                 entry.health.succeeded();
-                count(verdict(&answer));
-                Some(answer)
+                count(label(&result));
+                entry.trace(None, || describe(&result));
+                Some(result)
             }
             Err(failure) => {
                 count("failed");
                 let labels = PluginIdLabels { plugin: entry.id.clone() };
                 self.metrics().plugin_traps.get_or_create(&labels).inc();
+                entry.trace(None, || Answer::Failed(failure.to_string()));
                 plugin.shared.log.recent.add_text(LogAction::Failed, failure.to_string());
                 entry.health.failed(&plugin.shared.log, &failure, permit);
                 None

@@ -11,6 +11,7 @@ use super::{PluginChain, entry::ChainEntry, progress};
 use crate::{
     package::manifest::OnFailure,
     recent::LogAction,
+    trace::Answer,
     wasm::{call_error::CallError, instance::Instance, plugin::Plugin, query::Checked},
 };
 
@@ -31,7 +32,7 @@ impl QueryPolicy for PluginChain {
 
 impl PluginChain {
     /// Asks the plugins in the order of the chain. Each sees the filters as the previous ones have narrowed them.
-    fn run_hooks(&self, mut query: ClientQuery) -> Result<Vec<Filter>, Reason> {
+    pub(crate) fn run_hooks(&self, mut query: ClientQuery) -> Result<Vec<Filter>, Reason> {
         let max_ms = self.shared.services.budget.as_millis() as u64;
         for entry in self.generation().evaluators() {
             if !entry.checks_queries || !entry.applies_to.covers_query(&query) {
@@ -41,7 +42,7 @@ impl PluginChain {
             let metric_label = |checked: &Checked| {
                 if matches!(checked, Checked::Reject(_)) { "reject" } else { "accept" }
             };
-            match self.ask_once(entry, ask, metric_label) {
+            match self.ask_once(entry, ask, metric_label, describe) {
                 _ if entry.is_dry_run() => {}
                 Some(Checked::Reject(reason)) => return Err(reason),
                 Some(Checked::Narrow(filters)) => query.filters = filters,
@@ -50,6 +51,14 @@ impl PluginChain {
             }
         }
         Ok(query.filters)
+    }
+}
+
+fn describe(checked: &Checked) -> Answer {
+    match checked {
+        Checked::Accept => Answer::Accept,
+        Checked::Reject(reason) => Answer::Reject(Some(reason.clone())),
+        Checked::Narrow(filters) => Answer::Narrow(serde_json::json!(filters).to_string()),
     }
 }
 
@@ -68,8 +77,7 @@ fn call_hook(
     let checked = instance.check_query(query, max_ms)?;
     entry.query_instances.lock().push(instance);
 
-    let record =
-        |action, text| plugin.shared.log.recent.add(action, text, entry.is_dry_run(), None);
+    let record = |action, text| entry.record_text(action, text);
     let address = query.address;
     match &checked {
         Checked::Reject(reason) => {

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Settings of the chain.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct ChainConfig {
     /// The directory with one folder per plugin.
     pub dir: PathBuf,

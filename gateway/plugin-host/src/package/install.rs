@@ -19,17 +19,16 @@ pub use replace::{InstalledConfig, ShadowPlace};
 use super::{
     choices::{self, Record},
     folders::previous_folder,
-    grants::{GrantedError, Grants},
+    grants::GrantedError,
     installed::find,
     loader::{Loader, PluginFiles},
     manifest::{self, Manifest, ManifestError},
-    shipped,
+    shipped, sources,
 };
 use crate::{
+    chain::{PluginChain, entry::ChainEntry},
     host_services::HostServices,
     program::{self, Launch, Packed},
-    scripted_http::ScriptedHttp,
-    test_run::TestRun,
     wasm::{
         compile_cache::CompileCache,
         custom_section::section,
@@ -107,7 +106,9 @@ pub struct Package {
     /// It is the version that a rollback returns to.
     is_previous: bool,
     /// Spares its checks the compilation.
-    pub cache: Option<CompileCache>,
+    pub cache: CompileCache,
+    /// Says that its component is older than the source beside it.
+    pub stale_build: Option<String>,
     /// Deletes `folder` on drop.
     _temporary: Option<TempDir>,
 }
@@ -136,7 +137,8 @@ impl Package {
             kept_files: Vec::new(),
             folder: PathBuf::new(),
             is_previous: false,
-            cache: None,
+            cache: CompileCache::default(),
+            stale_build: None,
             _temporary: None,
         }
     }
@@ -165,12 +167,21 @@ impl Package {
                 let package = Self::new(manifest, text, Content::Program, None);
                 return Ok(package.with_files(path, files.map_err(failed)?));
             }
-            let component = read_component(&path.join(&manifest.file))?;
-            return Ok(Self::of_component(text, manifest, component, path)?.with_data(path));
+            let file = path.join(&manifest.file);
+            let package = Self::of_component(text, manifest, read_component(&file)?, path)?;
+            return Ok(Self {
+                stale_build: sources::stale_build(&file),
+                ..package.with_data(path)
+            });
         }
         if path.extension().is_some_and(|extension| extension == "gz" || extension == "tgz") {
             return Self::unpack(&archive::read(path)?);
         }
+        Ok(Self { stale_build: sources::stale_build(path), ..Self::read_component_file(path)? })
+    }
+
+    /// Reads a component with its manifest beside or in it.
+    fn read_component_file(path: &Path) -> Result<Self, InstallError> {
         let component = read_component(path)?;
         let folder = path.parent().unwrap_or(Path::new(""));
         let beside = folder.join(manifest::FILE_NAME);
@@ -233,7 +244,7 @@ impl Package {
     pub fn check(&self) -> Result<(), InstallError> {
         let services =
             HostServices::none().map_err(|error| InstallError::Broken(error.to_string()))?;
-        self.trial(services).map(drop)
+        self.start_alone(services).map(drop)
     }
 
     /// Like [`Self::check`], with another manifest for the same component. It never starts a program.
@@ -255,33 +266,29 @@ impl Package {
         })
     }
 
-    /// Like [`Self::check`], but keeps the plugin running to test it with events. Its data folder
-    /// may be deleted when the package is dropped.
-    ///
-    /// # Errors
-    /// When it does not run.
-    pub fn trial(&self, services: HostServices) -> Result<TestRun, InstallError> {
-        let http = Arc::new(ScriptedHttp::default());
-        let (budget, loader) = (
-            services.budget,
-            Loader::new(self.cache.clone(), 0, HostServices { http: http.clone(), ..services }),
-        );
+    /// Puts the machine code into the cache, if it is not there. [`Self::check`] says why a component does not compile.
+    pub fn compile(&self) {
+        if let Content::Component(component) = &self.content {
+            self.cache.provide(&self.manifest.id, component);
+        }
+    }
+
+    /// Like [`Self::check`], but returns the running plugin in a chain of its own. Its verdicts take effect there, also
+    /// in shadow mode. Its data folder may be deleted when the package is dropped.
+    pub(crate) fn start_alone(
+        &self,
+        services: HostServices,
+    ) -> Result<(PluginChain, Arc<ChainEntry>), InstallError> {
         let component: &[u8] = match &self.content {
             Content::Component(component) => component,
             Content::Program => &[],
         };
-        let found = PluginFiles::of(&self.manifest, component, self.schema.clone(), &self.folder);
-        let plugin = loader
-            .run(&found, &self.manifest.id, &Grants::everything())
-            .map_err(InstallError::Broken)?;
-        Ok(TestRun::new(loader, plugin, budget, http))
-    }
+        let manifest = Manifest { dry_run: false, ..self.manifest.clone() };
+        let found = PluginFiles::of(&manifest, component, self.schema.clone(), &self.folder);
 
-    /// Returns whether it can query the store.
-    pub fn asks_store(&self) -> bool {
-        let Manifest { capabilities, optional_capabilities, .. } = &self.manifest;
-        let mut wanted = capabilities.iter().chain(optional_capabilities);
-        wanted.any(|wanted| *wanted == manifest::Capability::LOOKUP)
+        let loader = Loader::new(self.cache.clone(), 0, services.clone());
+        let entry = loader.load_alone(&found).map_err(InstallError::Broken)?;
+        Ok((PluginChain::alone(loader, services, Arc::clone(&entry)), entry))
     }
 
     /// Checks that a program could be started, without starting it, because its effects cannot be undone.
@@ -418,7 +425,10 @@ fn read_component(path: &Path) -> Result<Vec<u8>, InstallError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::package::installed::{list, remove};
+    use crate::package::{
+        grants::Grants,
+        installed::{list, remove},
+    };
 
     const BLOCKLIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../plugins/blocklist");
 

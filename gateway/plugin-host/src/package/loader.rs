@@ -18,7 +18,7 @@ use wasmtime::{Engine, component::Component};
 use super::{
     grants::Grants,
     manifest::{self, AppliesTo, Capability, Manifest, ManifestError, OnFailure, World},
-    schema,
+    schema, sources,
 };
 use crate::{
     chain::{
@@ -31,7 +31,7 @@ use crate::{
     wasm::{
         call_error::CallError,
         capabilities::PluginLog,
-        compile_cache::{self, CompileCache},
+        compile_cache::CompileCache,
         engine::{self, Cores, EngineError},
         instance::Instance,
         plugin::{self, Plugin, PluginError},
@@ -43,7 +43,7 @@ pub struct Loader {
     engine: OnceLock<Engine>,
     /// Whether events are evaluated meanwhile. Compiling then leaves them the other cores.
     is_live: AtomicBool,
-    cache: Option<CompileCache>,
+    cache: CompileCache,
     /// Consecutive failures that put a plugin in quarantine.
     quarantine_after: u32,
     services: HostServices,
@@ -53,8 +53,7 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Without a cache, every start compiles all plugins.
-    pub fn new(cache: Option<CompileCache>, quarantine_after: u32, services: HostServices) -> Self {
+    pub fn new(cache: CompileCache, quarantine_after: u32, services: HostServices) -> Self {
         let is_live = AtomicBool::new(false);
         Self {
             engine: OnceLock::new(),
@@ -130,6 +129,10 @@ impl Loader {
                 let (loaded, spares) = running.for_workers(workers);
                 let mut entry = found.entry(id.clone(), loaded, self.quarantine_after, granted);
                 entry.spares = Mutex::new(spares);
+                let component = entry.plugin().map(|_| found.file());
+                if let Some(warning) = component.as_deref().and_then(sources::stale_build) {
+                    tracing::warn!(plugin = %id, "{warning}");
+                }
                 if self.is_live.load(Ordering::Relaxed) {
                     tracing::info!(plugin = %id, version = %entry.version, "plugin loaded");
                     swap("taken");
@@ -153,16 +156,21 @@ impl Loader {
         }
     }
 
-    /// Loads a plugin and checks that it starts.
+    /// Loads a plugin that is not installed, with all capabilities granted, for one worker.
     ///
     /// # Errors
     /// Returns why it does not run.
-    pub fn run(
-        &self,
-        found: &PluginFiles,
-        id: &str,
-        granted: &Grants,
-    ) -> Result<LoadedPlugin, String> {
+    pub fn load_alone(&self, found: &PluginFiles) -> Result<Arc<ChainEntry>, String> {
+        let (id, granted) = (found.id(), Grants::everything());
+        let (loaded, spares) = self.run(found, &id, &granted)?.for_workers(1);
+
+        let mut entry = found.entry(id, loaded, self.quarantine_after, &granted);
+        entry.spares = Mutex::new(spares);
+        Ok(Arc::new(entry))
+    }
+
+    /// Loads a plugin and checks that it starts. Returns why it does not.
+    fn run(&self, found: &PluginFiles, id: &str, granted: &Grants) -> Result<LoadedPlugin, String> {
         let in_manifest =
             |error: &dyn std::fmt::Display| format!("{}: {error}", manifest::FILE_NAME);
         let manifest = found.manifest.as_ref().map_err(|error| in_manifest(error))?;
@@ -213,16 +221,13 @@ impl Loader {
         }
         let is_live = self.is_live.load(Ordering::Relaxed);
         let cores = if is_live { Cores::One } else { Cores::All };
-        let compiled = match &self.cache {
-            Some(cache) => cache.component(engine, cores, bytes),
-            None => compile_cache::compile(engine, cores, bytes),
-        };
+        let compiled = self.cache.component(engine, cores, &found.id(), bytes);
         compiled.map_err(|error| PluginError::Compile(plugin::brief(&error)))
     }
 }
 
 /// A plugin that has started.
-pub enum LoadedPlugin {
+enum LoadedPlugin {
     /// With the instance that was created to check it.
     Component(Arc<Plugin>, Option<Instance>),
     Program(Arc<Program>),
@@ -382,6 +387,7 @@ impl PluginFiles {
             is_public_only: Capability::are_public_only(&capabilities),
             checks_queries: capabilities.contains(&Capability::QUERIES),
             query_instances: Mutex::default(),
+            logged_decisions: Mutex::default(),
         }
     }
 }

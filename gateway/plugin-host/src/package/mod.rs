@@ -12,3 +12,4 @@ pub(super) mod loader;
 pub mod manifest;
 pub(super) mod schema;
 pub mod shipped;
+pub mod sources;

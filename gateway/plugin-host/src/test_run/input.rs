@@ -54,6 +54,8 @@ pub enum TestQuery {
     /// The response to this URL from now on.
     Http(url::Url, crate::scripted_http::Scripted),
     Timer,
+    /// Only lets time pass.
+    Time,
     /// For the read hook.
     Read(ClientQuery),
 }
@@ -79,6 +81,13 @@ impl Arrival {
 }
 
 impl TestCase {
+    pub const fn event(&self) -> Option<&VerifiedEvent> {
+        match &self.query {
+            TestQuery::Event { event, .. } => Some(event),
+            _ => None,
+        }
+    }
+
     /// Parses the query in a line, for a plugin of this world.
     pub fn parse(line: usize, json: &str, world: World) -> Result<Self, LineError> {
         Ok(Self { line, ..one(json, world).map_err(|why| LineError { line, why })? })
@@ -105,6 +114,10 @@ fn one(text: &str, world: World) -> Result<TestCase, String> {
     if value.get("http").is_some() {
         return read::<Http>(value)?.into_case();
     }
+    if value.as_object().is_some_and(|fields| fields.keys().eq(["at"])) {
+        let Time { at } = read(value)?;
+        return Ok(TestCase { line: 0, name: "time".to_owned(), now: at, query: TestQuery::Time });
+    }
     let line = match value.get("event") {
         // Other programs wrap events with details of their own.
         Some(event)
@@ -127,6 +140,11 @@ fn read<T: for<'de> Deserialize<'de>>(value: Value) -> Result<T, String> {
 #[serde(deny_unknown_fields)]
 struct Visit {
     visit: TopicName,
+}
+
+#[derive(Deserialize)]
+struct Time {
+    at: u64,
 }
 
 #[derive(Deserialize)]
@@ -317,7 +335,9 @@ struct Member {
 fn rotation(value: Value) -> Result<TestCase, String> {
     let Private { topic: name, epoch, since, now, members } = read(value)?;
     let members = members.into_iter().map(|Member { id, is_self, since, last_seen }| {
-        RotationMember { id, is_self, since, last_seen }
+        // The line gives the times as the plugin gets them.
+        let absent_s = now.saturating_sub(last_seen.or(since).unwrap_or(now));
+        RotationMember { id, name: None, is_self, since, last_seen, absent_s }
     });
     let members = members.collect();
     Ok(TestCase {

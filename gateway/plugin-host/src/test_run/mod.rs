@@ -1,341 +1,302 @@
-//! Tests a plugin with events from a file. The sandbox, scope, limits and capabilities are the same as in a
-//! running gateway, but there is only one instance and no other plugin.
+//! Tests a plugin with the lines of a file, in a small gateway that has only this plugin.
+//!
+//! The chain, the pipeline, the store, jobs and later hiding are the gateway's own code. A test differs in three ways:
+//! it does one thing at a time, the lines set the clock (`time.rs`), and HTTP is scripted. It learns the plugin's
+//! answers from its [`Trace`](crate::trace::Trace).
 
-mod background;
+mod events;
 mod input;
+mod policy;
+mod time;
 
 use std::{
-    fmt,
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{Context, Direction, RotationQuery};
-use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
+use nostr_gateway_pipeline::{
+    EventWriter, Ingest, JoinedTopics, Policy, ReviewQueue, RotationPolicy, StoreError,
+    VisitPolicy, hiding::HidingStore,
+};
+use nostr_gateway_protocol::EventId;
+use nostr_gateway_sys::clock;
+use tokio::runtime::Handle;
 
+pub use crate::trace::Answer;
+pub use events::store_directly;
 pub use input::{Arrival, LineError, TestCase, TestQuery, parse};
 
-use super::{
-    chain::{health::PluginHealth, rotation_policy, time_budget::Budget, verdict::Verdict},
+use crate::{
+    HostServices, PluginChain,
+    chain::{background::ManualBackground, entry::ChainEntry, hiding::ManualHiding},
     package::{
-        loader::{LoadedPlugin, Loader},
-        manifest::Manifest,
+        install::{InstallError, Package},
+        manifest::{Capability, Manifest},
     },
-    wasm::{
-        bindings::rotation::exports::nostr_gateway::plugin::rotation::Decision,
-        call_error::CallError, convert::LoweredEvent, instance::Instance,
-    },
+    scripted_http::ScriptedHttp,
+    trace::Step,
 };
-use crate::{chain::slot, scripted_http::ScriptedHttp};
+use policy::TestPolicy;
+use time::Schedule;
 
-/// The tested plugin and its instance.
-pub struct TestRun {
-    plugin: LoadedPlugin,
-    budget: Duration,
-    http: Arc<ScriptedHttp>,
-    /// These have instances of their own, as in a gateway.
-    background: Option<Instance>,
-    read_hook: Option<Instance>,
-    /// Kept alive for its engine's clock, which ends calls that run too long.
-    _loader: Loader,
+pub trait TestStore: EventWriter + ReviewQueue + HidingStore {}
+
+impl<T: EventWriter + ReviewQueue + HidingStore> TestStore for T {}
+
+/// The parts of the gateway beside the plugin.
+pub struct TestGateway {
+    pub ingest: Ingest,
+    pub store: Arc<dyn TestStore>,
+    /// Blocks.
+    pub remove_expired: Box<dyn Fn() -> Result<(), StoreError>>,
+    pub runtime: Handle,
 }
 
-/// The result of a question.
+/// A plugin that has started, and needs a pipeline to become a [`TestRun`].
+pub struct TestedPlugin {
+    chain: PluginChain,
+    entry: Arc<ChainEntry>,
+    http: Arc<ScriptedHttp>,
+    policy: TestPolicy,
+}
+
+/// What has become of one line.
 #[derive(Debug)]
-pub struct Answer {
-    pub outcome: TestAnswer,
+pub struct LineResult {
+    /// The plugin's answer to the line itself. For an event that waits, this is the verdict of the job's first run.
+    pub answer: Answer,
     /// Duration of the call; `None` if there was none.
     pub took: Option<Duration>,
+    /// What the gateway does, if the answer does not tell.
+    pub remark: Option<String>,
+    pub later: Vec<LaterChange>,
+    /// The event has not come to the plugin by way of the pipeline.
+    is_bypassed: bool,
 }
 
+/// A new decision about an earlier event.
 #[derive(Debug)]
-pub enum TestAnswer {
-    /// Not called, because the question is not in the plugin's scope.
-    NotAsked,
-    Accept,
-    Reject(Option<Reason>),
-    ShadowReject,
-    Route(Vec<TopicName>),
-    Hold(String),
-    /// Accepted and hidden: where and why.
-    Hide(String),
-    /// By its job.
-    Released,
-    /// With the filters as JSON.
-    Narrow(String),
-    /// The timer has run, or a response is scripted.
-    Done,
-    Keep,
-    Rotate {
-        grace: u32,
-        exclude: Vec<String>,
-    },
-    Failed(CallError),
+pub struct LaterChange {
+    /// The line that has caused it, or has let its time come.
+    pub line: usize,
+    pub answer: Answer,
 }
 
-impl TestAnswer {
-    /// The verdict, in one word.
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::NotAsked => "not-asked",
-            Self::Accept => "accept",
-            Self::Reject(_) => "reject",
-            Self::ShadowReject => "shadow-reject",
-            Self::Route(_) => "route",
-            Self::Hold(_) => "hold",
-            Self::Hide(_) => "hide",
-            Self::Keep => "keep",
-            Self::Released => "released",
-            Self::Narrow(_) => "narrow",
-            Self::Done => "done",
-            Self::Rotate { .. } => "rotate",
-            Self::Failed(_) => "failed",
-        }
-    }
+/// The results of all lines, and the later changes of each event that was in the store from the start.
+pub struct TestResults {
+    pub lines: Vec<LineResult>,
+    pub stored: Vec<Vec<LaterChange>>,
+}
 
-    /// Returns the details on one line, or an empty string.
-    pub fn detail(&self) -> String {
-        match self {
-            Self::NotAsked
-            | Self::Accept
-            | Self::ShadowReject
-            | Self::Keep
-            | Self::Released
-            | Self::Done => String::new(),
-            Self::Reject(reason) => reason.as_ref().map(ToString::to_string).unwrap_or_default(),
-            Self::Route(topics) => {
-                topics.iter().map(TopicName::as_str).collect::<Vec<_>>().join(", ")
-            }
-            Self::Rotate { grace, exclude } if exclude.is_empty() => format!("grace {grace} s"),
-            Self::Rotate { grace, exclude } => {
-                format!("grace {grace} s, without {}", exclude.join(", "))
-            }
-            Self::Hold(reason) | Self::Hide(reason) | Self::Narrow(reason) => reason.clone(),
-            Self::Failed(failure) => failure.to_string(),
-        }
+/// Where the later changes of an event are listed: an index into a list of [`TestResults`].
+#[derive(Clone, Copy)]
+enum Source {
+    Line(usize),
+    Stored(usize),
+}
+
+pub struct TestRun {
+    plugin: TestedPlugin,
+    gateway: TestGateway,
+    background: Option<ManualBackground>,
+    hiding: ManualHiding,
+    schedule: Schedule,
+    /// The number of the line that is running.
+    line: usize,
+    sources: HashMap<EventId, Source>,
+    results: TestResults,
+}
+
+/// Whether a plugin can decide about an event after its arrival.
+pub fn decides_later(manifest: &Manifest) -> bool {
+    let linked = manifest.linked();
+    linked.contains(&Capability::HIDING) || linked.contains(&Capability::JOBS)
+}
+
+impl LineResult {
+    const fn untimed(answer: Answer) -> Self {
+        Self { answer, took: None, remark: None, later: Vec::new(), is_bypassed: false }
     }
 }
 
-impl fmt::Display for TestAnswer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let detail = self.detail();
-        let space = if detail.is_empty() { "" } else { " " };
-        write!(f, "{}{space}{detail}", self.name())
+impl TestedPlugin {
+    /// Starts a plugin with all its capabilities. Blocks while compiling, and runs guest code.
+    ///
+    /// # Errors
+    /// When it does not run.
+    pub fn start(
+        package: &Package,
+        services: HostServices,
+        joined: JoinedTopics,
+    ) -> Result<Self, InstallError> {
+        let http = Arc::new(ScriptedHttp::default());
+        let services = HostServices { http: http.clone(), ..services };
+        let (chain, entry) = package.start_alone(services)?;
+
+        entry.log().inspect(|log| log.trace.turn_on());
+        let policy = TestPolicy::new(chain.new_worker(), joined);
+        Ok(Self { chain, entry, http, policy })
+    }
+
+    pub fn policy(&self) -> Arc<dyn Policy> {
+        Arc::new(self.policy.clone())
+    }
+
+    fn take_steps(&self) -> Vec<Step> {
+        self.entry.log().map(|log| log.trace.take()).unwrap_or_default()
+    }
+}
+
+impl Drop for TestedPlugin {
+    fn drop(&mut self) {
+        self.chain.end();
     }
 }
 
 impl TestRun {
-    pub(super) fn new(
-        loader: Loader,
-        plugin: LoadedPlugin,
-        budget: Duration,
-        http: Arc<ScriptedHttp>,
-    ) -> Self {
-        Self { plugin, budget, http, background: None, read_hook: None, _loader: loader }
-    }
-
-    pub fn manifest(&self) -> &Manifest {
-        match &self.plugin {
-            LoadedPlugin::Component(plugin, _) => &plugin.manifest,
-            LoadedPlugin::Program(program) => &program.manifest,
-        }
-    }
-
-    fn new_instance(&self) -> Result<Instance, CallError> {
-        match &self.plugin {
-            LoadedPlugin::Component(plugin, _) => Instance::new(plugin),
-            LoadedPlugin::Program(_) => {
-                Err(CallError::Program("programs only filter events".to_owned()))
-            }
-        }
-    }
-
-    /// Puts a question to the plugin. Runs guest code: never call it on an async worker.
-    pub fn ask(&mut self, query: &TestQuery) -> Answer {
-        let untimed = |outcome: Result<_, _>| Answer {
-            outcome: outcome.unwrap_or_else(TestAnswer::Failed),
-            took: None,
+    /// Runs all cases in their order. The events of `stored` are in the store already. Blocks, and sets the clock of the
+    /// process.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub fn run(
+        plugin: TestedPlugin,
+        gateway: TestGateway,
+        stored: &[TestCase],
+        cases: &[TestCase],
+    ) -> Result<TestResults, StoreError> {
+        let (chain, entry) = (&plugin.chain, &plugin.entry);
+        let TestGateway { ingest, store, .. } = &gateway;
+        let mut run = Self {
+            background: ManualBackground::new(chain, entry, ingest.clone(), store.clone()),
+            hiding: ManualHiding::new(chain, store.clone()),
+            schedule: Schedule::new(entry, cases),
+            line: 0,
+            sources: HashMap::new(),
+            results: TestResults { lines: Vec::new(), stored: Vec::new() },
+            plugin,
+            gateway,
         };
-        let answer = match query {
-            TestQuery::Http(url, response) => untimed(self.script(url, response)),
-            TestQuery::Timer => untimed(self.run_timer()),
-            TestQuery::Read(query) => untimed(self.check_query(query)),
-            TestQuery::Event { event, arrival } => self.ask_about(event, arrival),
-            TestQuery::Visit(topic) => self.ask_about_visit(topic),
-            TestQuery::Rotation(query) => self.ask_about_rotation(query),
-        };
-        self.run_jobs(None).map_or_else(|failure| untimed(Err(failure)), |_| answer)
+
+        for (index, case) in stored.iter().enumerate() {
+            run.note_event(case, Source::Stored(index));
+            run.results.stored.push(Vec::new());
+        }
+        for case in cases {
+            run.run_line(case)?;
+        }
+        Ok(run.results)
     }
 
-    fn ask_about(&mut self, event: &VerifiedEvent, arrival: &Arrival) -> Answer {
-        let scope = &self.manifest().applies_to;
-        let direction = arrival.direction();
-        let mut topics = arrival.topics.clone();
-        if !scope.covers(direction, event.kind, &arrival.origin, &topics) {
-            return Answer { outcome: TestAnswer::NotAsked, took: None };
+    fn run_line(&mut self, case: &TestCase) -> Result<(), StoreError> {
+        self.line = case.line;
+
+        // A response is in place before the timer's first run. No time passes for it.
+        if !matches!(case.query, TestQuery::Http(..)) {
+            self.pass_time(case.now)?;
         }
-        if direction == Direction::ToTopics && !scope.topics.is_empty() {
-            topics.retain(|topic| scope.topics.contains(topic));
+        clock::simulate(case.now);
+
+        // A pause lasts for real time, so the result would depend on the speed of the machine.
+        self.plugin.entry.health.breaker.lift();
+
+        let mut result = self.ask(&case.query)?;
+        let own_event = case.event().map(|event| event.id);
+
+        // What becomes of a repeated event is listed with the line that has stored it.
+        let is_repeated = own_event.is_some_and(|id| self.sources.contains_key(&id));
+        if !(is_repeated && result.is_bypassed && !matches!(result.answer, Answer::Hold(_))) {
+            self.note_event(case, Source::Line(self.results.lines.len()));
         }
-        let context = Context {
-            direction,
-            origin: &arrival.origin,
-            topics: &topics,
-            received_at: arrival.received_at,
-        };
-        let lowered = LoweredEvent::new(event, context.origin);
-        let mut budget = Budget::new(self.budget);
+
+        // The jobs that a line queues belong to its answer.
+        let mut steps = self.run_jobs()?;
+        let is_own_verdict = |step: &Step| step.event.is_none_or(|id| Some(id) == own_event);
+        if let Some(index) = steps.iter().position(is_own_verdict) {
+            result.answer = steps.remove(index).answer;
+        }
+
+        self.results.lines.push(result);
+        self.list_changes(steps);
+        self.settle()
+    }
+
+    fn ask(&mut self, query: &TestQuery) -> Result<LineResult, StoreError> {
+        let chain = &self.plugin.chain;
         let started_at = Instant::now();
-        let (called, instance) = match &mut self.plugin {
-            LoadedPlugin::Component(plugin, instance) => (
-                slot::call(instance, plugin, &lowered, &context, &topics, &mut budget, started_at),
-                instance,
-            ),
-            LoadedPlugin::Program(program) => {
-                (program.evaluate(&PluginHealth::new("", "", 0), event, &context), &mut None)
-            }
-        };
-        let took = Some(started_at.elapsed());
-        instance.take_if(|instance| !instance.is_alive());
-        let calls = instance.as_mut().map(Instance::take_hiding_calls).unwrap_or_default();
-        let hidden = Vec::from_iter(calls.hides.iter().map(|hide| match &hide.topic {
-            Some(topic) => format!("in {topic}: {}", hide.reason),
-            None => hide.reason.clone(),
-        }));
-        let outcome = match called {
-            Ok(Verdict::Accept) if direction == Direction::In && !hidden.is_empty() => {
-                TestAnswer::Hide(hidden.join("; "))
-            }
-            Ok(Verdict::Accept) => TestAnswer::Accept,
-            Ok(Verdict::Reject(reason)) => TestAnswer::Reject(Some(reason)),
-            Ok(Verdict::ShadowReject) => TestAnswer::ShadowReject,
-            Ok(Verdict::Hold(reason)) => TestAnswer::Hold(reason),
-            Ok(Verdict::Wait(job)) => self.wait_for(job, event).unwrap_or_else(TestAnswer::Failed),
-            Ok(Verdict::Route(topics)) => TestAnswer::Route(topics),
-            Err(failure) => TestAnswer::Failed(failure),
-        };
-        Answer { outcome, took }
-    }
 
-    fn ask_about_visit(&mut self, topic: &TopicName) -> Answer {
-        let scope = &self.manifest().applies_to.topics;
-        if !scope.is_empty() && !scope.contains(topic) {
-            return Answer { outcome: TestAnswer::NotAsked, took: None };
+        match query {
+            TestQuery::Event { event, arrival } => return self.ask_about_event(event, arrival),
+            TestQuery::Http(url, response) => {
+                self.plugin.http.set(url.clone(), response.clone());
+                return Ok(LineResult::untimed(self.download(url)));
+            }
+            TestQuery::Timer => return Ok(LineResult::untimed(self.run_timer())),
+            TestQuery::Time => return Ok(LineResult::untimed(Answer::Done)),
+            TestQuery::Read(query) => drop(chain.run_hooks(query.clone())),
+            TestQuery::Visit(topic) => drop(chain.may_visit(topic)),
+            TestQuery::Rotation(query) => drop(chain.decide(query)),
         }
-        let started_at = Instant::now();
-        let asked = self.new_instance().and_then(|mut policy| policy.may_visit(topic.as_str()));
+
         let took = Some(started_at.elapsed());
-        let outcome = match asked {
-            Ok(true) => TestAnswer::Accept,
-            Ok(false) => TestAnswer::Reject(None),
-            Err(failure) => TestAnswer::Failed(failure),
-        };
-        Answer { outcome, took }
+        Ok(match self.plugin.take_steps().into_iter().next() {
+            Some(Step { answer, .. }) => LineResult { took, ..LineResult::untimed(answer) },
+            None => LineResult::untimed(Answer::NotAsked),
+        })
     }
 
-    fn ask_about_rotation(&mut self, query: &RotationQuery) -> Answer {
-        let scope = &self.manifest().applies_to.topics;
-        if !scope.is_empty() && !scope.contains(&query.name) {
-            return Answer { outcome: TestAnswer::NotAsked, took: None };
+    fn download(&self, url: &url::Url) -> Answer {
+        let Some(background) = &self.background else { return Answer::NotAsked };
+        let downloaded = self.gateway.runtime.block_on(background.download(url));
+        downloaded.map_or_else(Answer::Failed, |()| Answer::Done)
+    }
+
+    fn run_timer(&self) -> Answer {
+        let Some(background) = self.background.as_ref().filter(|work| work.has_jobs()) else {
+            return Answer::NotAsked;
+        };
+        self.gateway.runtime.block_on(background.run_timer());
+        self.plugin.take_steps().pop().map_or(Answer::Done, |failure| failure.answer)
+    }
+
+    /// Runs the jobs that are due, and returns what they have decided.
+    fn run_jobs(&self) -> Result<Vec<Step>, StoreError> {
+        if let Some(background) = &self.background {
+            self.gateway.runtime.block_on(background.run_due_jobs())?;
+            self.gateway.runtime.block_on(self.plugin.policy.wait_for_effects());
         }
-        let topic = rotation_policy::lowered(query);
-        let started_at = Instant::now();
-        let decided = self.new_instance().and_then(|mut policy| policy.decide(&topic));
-        let took = Some(started_at.elapsed());
-        let outcome = match decided {
-            Ok(Decision::Keep) => TestAnswer::Keep,
-            Ok(Decision::Rotate(plan)) => {
-                TestAnswer::Rotate { grace: plan.grace, exclude: plan.exclude }
-            }
-            Err(failure) => TestAnswer::Failed(failure),
-        };
-        Answer { outcome, took }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{fs, path::Path};
-
-    use super::{
-        super::{
-            HostServices,
-            package::{install::Package, manifest::World},
-        },
-        *,
-    };
-
-    const PLUGINS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../plugins");
-
-    /// Starts this component of the fixtures with this manifest.
-    fn trial(component: &str, manifest: &str) -> TestRun {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("plugin.toml"), manifest).unwrap();
-        let from = Path::new(PLUGINS).join(component);
-        fs::copy(from, dir.path().join("x.wasm")).unwrap();
-        let package = Package::read(dir.path()).unwrap();
-        package.trial(HostServices::none().unwrap()).unwrap()
+        Ok(self.plugin.take_steps())
     }
 
-    fn manifest(world: &str, more: &str) -> String {
-        format!(
-            "id = \"x\"\nversion = \"1.0.0\"\nworld = \"{world}\"\nfile = \"x.wasm\"\n\
-             capabilities = [\"log\", \"config\"{more}"
-        )
+    /// Does all that a gateway would do in the background at this time.
+    fn settle(&mut self) -> Result<(), StoreError> {
+        let steps = self.run_jobs()?;
+        self.list_changes(steps);
+
+        self.hiding.run_requests();
+        self.list_changes(self.plugin.take_steps());
+        Ok(())
     }
 
-    fn outcomes(trial: &mut TestRun, text: &str) -> Vec<String> {
-        let cases = parse(text, trial.manifest().world).unwrap();
-        cases.iter().map(|case| trial.ask(&case.query).outcome.to_string()).collect()
+    /// Remembers where the event of a case comes from, and when it expires.
+    fn note_event(&mut self, case: &TestCase, source: Source) {
+        if let Some(event) = case.event() {
+            self.sources.insert(event.id, source);
+            self.schedule.add_expiry(event);
+        }
     }
 
-    #[test]
-    fn a_filter_answers_as_in_the_gateway() {
-        let manifest = manifest(
-            "event-filter",
-            ", \"clock\"]\n[limits]\ntime_ms = 40\n[applies_to]\nkinds = [1]\n\
-             directions = [\"in\", \"to-topics\"]",
-        );
-        let mut trial = trial("fixtures/fixtures.wasm", &manifest);
-        let text = r#"
-            {"kind":1,"content":"hello"}
-            {"kind":7,"content":"reject:not asked"}
-            {"kind":1,"content":"reject:no\nno"}
-            {"kind":1,"content":"route:cats,dogs"}
-            {"event":{"kind":1,"content":"out:reject:stay"},"direction":"to-topics","topics":["cats"]}
-            {"kind":1,"content":"loop"}
-            {"kind":1,"content":"reject:again"}
-        "#;
-        let outcomes = outcomes(&mut trial, text);
-        assert_eq!(
-            outcomes[..5],
-            [
-                "accept",
-                "not-asked",
-                "reject blocked: no no",
-                "route cats, dogs",
-                "reject blocked: topics [\"cats\"] stay",
-            ]
-        );
-        assert_eq!(outcomes[5..], ["failed it ran longer than 40 ms", "reject blocked: again"]);
-    }
-
-    #[test]
-    fn policies_answer_their_own_questions() {
-        let manifest_of_topics = manifest("topic-policy", "]");
-        let mut topics = trial("fixtures-topics/fixtures-topics.wasm", &manifest_of_topics);
-        let text = "{\"kind\":1,\"content\":\"to:cats\"}\n{\"kind\":1}\n{\"visit\":\"open\"}\n\
-                    {\"visit\":\"shut\"}\n{\"visit\":\"panic\"}";
-        let said = outcomes(&mut topics, text);
-        assert_eq!(said[..4], ["route cats", "accept", "accept", "reject"]);
-        assert!(said[4].starts_with("failed it trapped: "), "{said:?}");
-
-        let manifest =
-            manifest("secret-rotation", "]\n[config]\nmax_age = 100\ndrop_unseen_after = 50");
-        let mut rotation = trial("rotate-by-age/rotate-by-age.wasm", &manifest);
-        let text = "{\"topic\":\"t\",\"since\":10,\"now\":20}\n{\"topic\":\"t\",\"since\":10,\
-                    \"now\":200,\"members\":[{\"id\":\"gone\",\"since\":1}]}";
-        assert_eq!(outcomes(&mut rotation, text), ["keep", "rotate grace 600 s, without gone"]);
-        assert_eq!(rotation.manifest().world, World::SecretRotation);
+    /// Lists decisions with the source of their event. The failures of the timer and of retried jobs are only
+    /// in the log, as in a gateway.
+    fn list_changes(&mut self, steps: Vec<Step>) {
+        for Step { event, answer } in steps {
+            let later = match event.and_then(|id| self.sources.get(&id)) {
+                Some(Source::Line(index)) => &mut self.results.lines[*index].later,
+                Some(Source::Stored(index)) => &mut self.results.stored[*index],
+                None => continue,
+            };
+            later.push(LaterChange { line: self.line, answer });
+        }
     }
 }

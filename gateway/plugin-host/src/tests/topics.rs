@@ -50,3 +50,17 @@ fn a_broken_policy_refuses_all_visits() {
         "{cause}"
     );
 }
+
+#[test]
+fn a_policy_in_shadow_mode_only_logs() {
+    let mut plugins = Plugins::new().topics_fixture("a", "dry_run = true").load();
+    assert_eq!(plugins.ask("to:x"), Decision::Accept);
+    assert!(plugins.chain.may_visit(&topic("closed")));
+    assert!(plugins.chain.may_visit(&topic("panic")));
+
+    let selection = crate::LogSelection { only_failures: false, with_confidential: true, limit: 9 };
+    let entries = plugins.chain.log("a", selection).unwrap().entries;
+    let shadowed =
+        entries.iter().filter(|entry| entry.shadow).map(|entry| entry.action.to_string());
+    assert_eq!(Vec::from_iter(shadowed), ["route", "reject-visit"]);
+}

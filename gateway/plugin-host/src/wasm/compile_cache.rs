@@ -1,7 +1,7 @@
-//! Disk cache of compiled plugins, so that a restart need not compile them again.
+//! Disk cache of compiled plugins, so that a component is compiled once for its test, its installation and each start.
 //!
-//! A compiled component is machine code that runs with the gateway's own permissions. So only files that this
-//! gateway wrote are loaded: each is private to its owner and has an HMAC over its name and content, with a
+//! A compiled component is machine code that runs with the gateway's own permissions. So only files that this user's
+//! gateway or commands wrote are loaded: each is private to its owner and has an HMAC over its name and content, with a
 //! key that never leaves the directory.
 
 #![allow(unsafe_code, reason = "only what this gateway compiled itself is deserialized")]
@@ -10,14 +10,18 @@ use std::{
     fs, hash,
     io::{self, Read, Write},
     path::{Path, PathBuf},
-    time::SystemTime,
+    sync::Arc,
+    time::{Duration, SystemTime},
 };
 
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 use wasmtime::{Engine, component::Component};
 
-use super::engine::{Cores, precompile};
+use super::{
+    engine::{self, Cores, precompile},
+    function_cache::FunctionCache,
+};
 
 /// Subdirectory of the data directory.
 const DIR: &str = "plugin-cache";
@@ -25,15 +29,30 @@ const KEY: &str = "key";
 const KEY_BYTES: usize = 32;
 const TAG_BYTES: usize = 32;
 const ENDING: &str = "cwasm";
+const FUNCTIONS_ENDING: &str = "functions";
+/// A smaller component compiles quickly without the functions of its last build.
+const MIN_INCREMENTAL_BYTES: usize = 1 << 20;
 
 /// Limits of the cache. The least recently used files are removed first.
 const MAX_FILES: usize = 32;
 const MAX_BYTES: u64 = 1 << 30;
 const MAX_FILE_BYTES: u64 = 512 << 20;
 
-/// The cache directory and its HMAC key.
-#[derive(Clone)]
+/// A draft of this age is left from a process that was killed.
+const MAX_DRAFT_AGE: Duration = Duration::from_secs(3_600);
+
+/// The folders in which machine code is looked up, in their order. The first one gets what it lacks. The default has
+/// none, and compiles each time.
+#[derive(Clone, Default)]
 pub struct CompileCache {
+    folders: Vec<CacheFolder>,
+    /// Whether it also keeps a [`FunctionCache`] for each large plugin. Commands do; a gateway saves the memory.
+    is_incremental: bool,
+}
+
+/// A cache directory and its HMAC key.
+#[derive(Clone)]
+struct CacheFolder {
     dir: PathBuf,
     key: [u8; KEY_BYTES],
 }
@@ -44,14 +63,126 @@ impl CompileCache {
     /// # Errors
     /// When it cannot be written, or others can write to it.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
-        let dir = data_dir.join(DIR);
-        let mut builder = fs::DirBuilder::new();
-        builder.recursive(true);
-        #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        builder.create(&dir)?;
+        Ok(Self { folders: vec![CacheFolder::open(data_dir)?], is_incremental: false })
+    }
+
+    /// Adds the cache in a directory, if that exists and belongs to this user. A command of root must not run the
+    /// machine code of the service's user, nor create a cache that the service cannot use.
+    #[must_use]
+    pub fn or_own(mut self, dir: &Path) -> Self {
+        let is_own = fs::metadata(dir).is_ok_and(|metadata| require_own(&metadata).is_ok());
+
+        // Only the first folder is written, so no other is created.
+        if is_own && (self.folders.is_empty() || dir.join(DIR).join(KEY).exists()) {
+            self.folders.extend(CacheFolder::open(dir).ok());
+            self.is_incremental = true;
+        }
+        self
+    }
+
+    /// Like [`Self::or_own`] for a folder in the user's cache directory. It is created if there is no other cache.
+    #[must_use]
+    pub fn or_of_user(self, dir: Option<&Path>) -> Self {
+        let Some(dir) = dir else { return self };
+        if self.folders.is_empty() {
+            // If this fails, the folder is left out.
+            drop(create_private_dir(dir));
+        }
+        self.or_own(dir)
+    }
+
+    /// Returns the component of a plugin from the cache, or compiles and caches it. A failing cache is only logged.
+    ///
+    /// # Errors
+    /// When it does not compile.
+    pub(crate) fn component(
+        &self,
+        engine: &Engine,
+        cores: Cores,
+        plugin: &str,
+        bytes: &[u8],
+    ) -> wasmtime::Result<Component> {
+        let name = name(engine, bytes, ENDING);
+        if let Some(compiled) = self.find(&name) {
+            // SAFETY: the HMAC proves that `CacheFolder::write` wrote these bytes under this name, with our key.
+            // wasmtime also checks version and settings.
+            match unsafe { Component::deserialize(engine, &compiled) } {
+                Ok(component) => return Ok(component),
+                Err(error) => tracing::warn!("cannot use a cached plugin: {error:#}"),
+            }
+        }
+
+        #[cfg(not(test))]
+        let compiled = self.compile(engine, cores, plugin, bytes)?;
+        #[cfg(test)]
+        let compiled = tests::compiled_once(&name, || self.compile(engine, cores, plugin, bytes))?;
+        self.save(&name, &compiled);
+
+        // SAFETY: compiled above, by an engine with the same settings.
+        unsafe { Component::deserialize(engine, &compiled) }
+    }
+
+    fn compile(
+        &self,
+        engine: &Engine,
+        cores: Cores,
+        plugin: &str,
+        bytes: &[u8],
+    ) -> wasmtime::Result<Vec<u8>> {
+        if !self.is_incremental || bytes.len() < MIN_INCREMENTAL_BYTES {
+            return precompile(plugin, bytes, cores, None);
+        }
+
+        let name = name(engine, plugin.as_bytes(), FUNCTIONS_ENDING);
+        let earlier = self.folders.iter().find_map(|folder| folder.read(&name).ok()?);
+        let functions = Arc::new(FunctionCache::decode(&earlier.unwrap_or_default()));
+
+        let compiled = precompile(plugin, bytes, cores, Some(Arc::clone(&functions)))?;
+        self.save(&name, &functions.take_encoded());
+        Ok(compiled)
+    }
+
+    /// Makes sure that the first folder has a component, if it compiles.
+    pub(crate) fn provide(&self, plugin: &str, bytes: &[u8]) {
+        let (Some(first), Ok(engine)) = (self.folders.first(), engine::start()) else { return };
+        if !first.dir.join(name(&engine, bytes, ENDING)).exists() {
+            drop(self.component(&engine, Cores::All, plugin, bytes));
+        }
+    }
+
+    fn find(&self, name: &str) -> Option<Vec<u8>> {
+        for (index, folder) in self.folders.iter().enumerate() {
+            match folder.read(name) {
+                Ok(Some(compiled)) => {
+                    if index > 0 {
+                        self.save(name, &compiled);
+                    }
+                    return Some(compiled);
+                }
+                Ok(None) => {}
+                Err(error) => tracing::warn!("cannot read a cached plugin: {error}"),
+            }
+        }
+        None
+    }
+
+    fn save(&self, name: &str, compiled: &[u8]) {
+        if let Some(first) = self.folders.first()
+            && let Err(error) = first.write(name, compiled)
+        {
+            tracing::warn!("cannot cache a compiled plugin in {}: {error}", first.dir.display());
+        }
+    }
+}
+
+impl CacheFolder {
+    fn open(parent: &Path) -> io::Result<Self> {
+        let dir = parent.join(DIR);
+        create_private_dir(&dir)?;
+
         // A symbolic link could lead to a directory of another user.
         require_own(&fs::symlink_metadata(&dir)?)?;
+
         let path = dir.join(KEY);
         if let Some(Ok(key)) = read_own(&path, KEY_BYTES as u64)?.map(TryInto::try_into) {
             return Ok(Self { dir, key });
@@ -59,45 +190,6 @@ impl CompileCache {
         let key: [u8; KEY_BYTES] = rand::random();
         write(&dir, KEY, &[&key])?;
         Ok(Self { dir, key })
-    }
-
-    /// Like [`Self::open`], but only in a directory that exists and belongs to this user. A command of root must
-    /// not run the machine code of the service's user, nor create a cache that the service cannot use.
-    pub fn open_own(dir: &Path) -> io::Result<Self> {
-        require_own(&fs::metadata(dir)?)?;
-        Self::open(dir)
-    }
-
-    /// Returns the compiled component from the cache, or compiles and
-    /// caches it. A failing cache is only logged.
-    ///
-    /// # Errors
-    /// When it does not compile.
-    pub fn component(
-        &self,
-        engine: &Engine,
-        cores: Cores,
-        bytes: &[u8],
-    ) -> wasmtime::Result<Component> {
-        let name = name(engine, bytes);
-        match self.read(&name) {
-            Ok(Some(compiled)) => {
-                // SAFETY: the HMAC proves that `write` below wrote these bytes under this name, with our key.
-                // wasmtime also checks version and settings.
-                match unsafe { Component::deserialize(engine, &compiled) } {
-                    Ok(component) => return Ok(component),
-                    Err(error) => tracing::warn!("cannot use a cached plugin: {error:#}"),
-                }
-            }
-            Ok(None) => {}
-            Err(error) => tracing::warn!("cannot read a cached plugin: {error}"),
-        }
-        let compiled = precompile(bytes, cores)?;
-        if let Err(error) = self.write(&name, &compiled) {
-            tracing::warn!("cannot cache a compiled plugin in {}: {error}", self.dir.display());
-        }
-        // SAFETY: compiled one line above, by an engine with the same settings.
-        unsafe { Component::deserialize(engine, &compiled) }
     }
 
     /// Reads a cached component and verifies its HMAC.
@@ -129,11 +221,14 @@ impl CompileCache {
             let entry = entry?;
             let path = entry.path();
             match path.extension().and_then(|ending| ending.to_str()) {
-                Some(ENDING) => {
+                Some(ENDING | FUNCTIONS_ENDING) => {
                     let metadata = entry.metadata()?;
                     files.push((metadata.modified()?, metadata.len(), path));
                 }
-                Some("new") => fs::remove_file(path)?,
+                // Another process may be writing a younger one.
+                Some("new") if age(&path).is_some_and(|age| age > MAX_DRAFT_AGE) => {
+                    fs::remove_file(path)?;
+                }
                 _ => {}
             }
         }
@@ -157,21 +252,8 @@ impl CompileCache {
     }
 }
 
-/// Compiles a component without caching it.
-///
-/// # Errors
-/// When it does not compile.
-pub fn compile(engine: &Engine, cores: Cores, bytes: &[u8]) -> wasmtime::Result<Component> {
-    #[cfg(not(test))]
-    let compiled = precompile(bytes, cores)?;
-    #[cfg(test)]
-    let compiled = tests::compiled_once(engine, cores, bytes)?;
-    // SAFETY: compiled above, by an engine with the same settings.
-    unsafe { Component::deserialize(engine, &compiled) }
-}
-
-/// Returns the file name: a hash of the component and of all engine settings that affect its code.
-fn name(engine: &Engine, bytes: &[u8]) -> String {
+/// Returns a file name: a hash of these bytes and of all engine settings that affect the machine code.
+fn name(engine: &Engine, bytes: &[u8], ending: &str) -> String {
     struct Hashed(Sha256);
     impl hash::Hasher for Hashed {
         fn write(&mut self, bytes: &[u8]) {
@@ -185,7 +267,19 @@ fn name(engine: &Engine, bytes: &[u8]) -> String {
     hashed.0.update(Sha256::digest(bytes));
     hash::Hash::hash(&engine.precompile_compatibility_hash(), &mut hashed);
     let digest: [u8; 32] = hashed.0.finalize().into();
-    format!("{}.{ENDING}", nostr_gateway_protocol::hex::encode(&digest))
+    format!("{}.{ending}", nostr_gateway_protocol::hex::encode(&digest))
+}
+
+fn create_private_dir(dir: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true);
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.create(dir)
+}
+
+fn age(file: &Path) -> Option<Duration> {
+    fs::metadata(file).ok()?.modified().ok()?.elapsed().ok()
 }
 
 /// Writes a private file atomically.
@@ -251,7 +345,6 @@ mod tests {
 
     use parking_lot::Mutex;
 
-    use super::super::engine;
     use super::*;
 
     const FIXTURES: &[u8] = include_bytes!("../../../../plugins/fixtures/fixtures.wasm");
@@ -259,21 +352,24 @@ mod tests {
     const EMPTY: &[u8] = b"\0asm\x0d\0\x01\0";
 
     /// This package's tests load the same few components many times, which is slow in a debug build.
-    pub fn compiled_once(engine: &Engine, cores: Cores, bytes: &[u8]) -> wasmtime::Result<Vec<u8>> {
+    pub fn compiled_once(
+        name: &str,
+        compile: impl FnOnce() -> wasmtime::Result<Vec<u8>>,
+    ) -> wasmtime::Result<Vec<u8>> {
         static COMPILED: Mutex<BTreeMap<String, Vec<u8>>> = Mutex::new(BTreeMap::new());
-        let name = name(engine, bytes);
         // Held while compiling, because tests that start together need the same component.
         let mut all = COMPILED.lock();
-        if let Some(compiled) = all.get(&name) {
+        if let Some(compiled) = all.get(name) {
             return Ok(compiled.clone());
         }
-        let compiled = precompile(bytes, cores)?;
-        all.insert(name, compiled.clone());
+        let compiled = compile()?;
+        all.insert(name.to_owned(), compiled.clone());
         Ok(compiled)
     }
 
     fn files(cache: &CompileCache) -> Vec<PathBuf> {
-        let entries = fs::read_dir(&cache.dir).unwrap().map(|entry| entry.unwrap().path());
+        let entries =
+            fs::read_dir(&cache.folders[0].dir).unwrap().map(|entry| entry.unwrap().path());
         entries.filter(|path| path.extension().is_some_and(|ending| ending == ENDING)).collect()
     }
 
@@ -282,34 +378,34 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let cache = CompileCache::open(dir.path()).unwrap();
         let run = engine::start().unwrap();
-        cache.component(&run, Cores::One, FIXTURES).unwrap();
+        cache.component(&run, Cores::One, "x", FIXTURES).unwrap();
         let [file] = files(&cache).try_into().unwrap();
         let own = fs::read(&file).unwrap();
         let name = file.file_name().unwrap().to_str().unwrap().to_owned();
         // After a restart.
         let again = CompileCache::open(dir.path()).unwrap();
-        assert_eq!(again.read(&name).unwrap().unwrap(), own[TAG_BYTES..]);
-        cache.component(&run, Cores::One, FIXTURES).unwrap();
+        assert_eq!(again.folders[0].read(&name).unwrap().unwrap(), own[TAG_BYTES..]);
+        cache.component(&run, Cores::One, "x", FIXTURES).unwrap();
         assert_eq!(files(&cache).len(), 1);
 
         // Rejected: a changed bit, another gateway's file, and an own file under another name.
         let mut changed = own.clone();
         *changed.last_mut().unwrap() ^= 1;
         fs::write(&file, &changed).unwrap();
-        assert!(cache.read(&name).is_err());
+        assert!(cache.folders[0].read(&name).is_err());
         let elsewhere = tempfile::tempdir().unwrap();
         let other = CompileCache::open(elsewhere.path()).unwrap();
-        other.component(&run, Cores::All, FIXTURES).unwrap();
+        other.component(&run, Cores::All, "x", FIXTURES).unwrap();
         fs::copy(&files(&other)[0], &file).unwrap();
-        assert!(cache.read(&name).is_err());
+        assert!(cache.folders[0].read(&name).is_err());
         fs::write(&file, &own).unwrap();
-        fs::copy(&file, cache.dir.join("other.cwasm")).unwrap();
-        assert!(cache.read("other.cwasm").is_err());
-        assert!(cache.read(&name).unwrap().is_some());
+        fs::copy(&file, cache.folders[0].dir.join("other.cwasm")).unwrap();
+        assert!(cache.folders[0].read("other.cwasm").is_err());
+        assert!(cache.folders[0].read(&name).unwrap().is_some());
         // Then it is compiled again.
         fs::write(&file, changed).unwrap();
-        cache.component(&run, Cores::One, FIXTURES).unwrap();
-        assert!(cache.read(&name).unwrap().is_some());
+        cache.component(&run, Cores::One, "x", FIXTURES).unwrap();
+        assert!(cache.folders[0].read(&name).unwrap().is_some());
     }
 
     #[cfg(unix)]
@@ -319,16 +415,44 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let cache = CompileCache::open(dir.path()).unwrap();
         let run = engine::start().unwrap();
-        cache.component(&run, Cores::All, EMPTY).unwrap();
+        cache.component(&run, Cores::All, "x", EMPTY).unwrap();
         let file = files(&cache).remove(0);
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode(&file), mode(&cache.dir)), (0o600, 0o700));
-        assert_eq!(mode(&cache.dir.join(KEY)), 0o600);
+        assert_eq!((mode(&file), mode(&cache.folders[0].dir)), (0o600, 0o700));
+        assert_eq!(mode(&cache.folders[0].dir.join(KEY)), 0o600);
         let name = file.file_name().unwrap().to_str().unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o620)).unwrap();
-        assert!(cache.read(name).is_err());
-        fs::set_permissions(&cache.dir, fs::Permissions::from_mode(0o777)).unwrap();
+        assert!(cache.folders[0].read(name).is_err());
+        fs::set_permissions(&cache.folders[0].dir, fs::Permissions::from_mode(0o777)).unwrap();
         assert!(CompileCache::open(dir.path()).is_err());
+    }
+
+    #[test]
+    fn code_of_a_second_folder_is_verified_there_and_signed_again() {
+        let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let source = CompileCache::open(second.path()).unwrap();
+        source.save("good.cwasm", b"code");
+        fs::write(source.folders[0].dir.join("forged.cwasm"), [0; 40]).unwrap();
+
+        let both = CompileCache::default().or_own(first.path()).or_own(second.path());
+        assert_eq!(both.find("forged.cwasm"), None);
+        assert_eq!(both.find("good.cwasm").unwrap(), b"code");
+
+        let only_first = CompileCache::open(first.path()).unwrap();
+        assert_eq!(only_first.find("good.cwasm").unwrap(), b"code");
+        assert_eq!(files(&only_first).len(), 1);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_second_folder_that_others_can_write_is_not_read() {
+        use std::os::unix::fs::PermissionsExt;
+        let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        CompileCache::open(second.path()).unwrap().save("a.cwasm", b"code");
+        fs::set_permissions(second.path(), fs::Permissions::from_mode(0o777)).unwrap();
+
+        let both = CompileCache::default().or_own(first.path()).or_own(second.path());
+        assert_eq!(both.find("a.cwasm"), None);
     }
 
     #[test]
@@ -336,7 +460,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let cache = CompileCache::open(dir.path()).unwrap();
         for n in 0..MAX_FILES + 5 {
-            cache.write(&format!("{n}.{ENDING}"), b"x").unwrap();
+            cache.folders[0].write(&format!("{n}.{ENDING}"), b"x").unwrap();
         }
         assert_eq!(files(&cache).len(), MAX_FILES);
     }

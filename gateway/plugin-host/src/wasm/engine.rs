@@ -1,13 +1,25 @@
 //! The wasmtime engine that all plugins share, and its epoch clock, which ends calls that run too long.
 
-use std::{io, thread, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread,
+    time::{Duration, Instant},
+};
 
 use nostr_gateway_sys::{address_space, allocator, tasks};
 use rayon_core::{ThreadBuilder, ThreadPoolBuilder};
 use wasmtime::{Config, Engine};
 
+use super::function_cache::FunctionCache;
+
 /// Length of an epoch. A call's time limit is exact to about two epochs.
 const EPOCH_INTERVAL: Duration = Duration::from_millis(5);
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Maximum stack of a guest. It is part of the worker thread's own stack of 2 MiB.
 const STACK_BYTES: usize = 512 * 1024;
@@ -57,16 +69,47 @@ pub enum Cores {
 ///
 /// # Errors
 /// When it does not compile, or there is no thread left.
-pub fn precompile(bytes: &[u8], cores: Cores) -> wasmtime::Result<Vec<u8>> {
+pub fn precompile(
+    plugin: &str,
+    bytes: &[u8],
+    cores: Cores,
+    functions: Option<Arc<FunctionCache>>,
+) -> wasmtime::Result<Vec<u8>> {
     let threads = ThreadPoolBuilder::new().thread_name(|_| "plugin-compiler".into());
     let threads = match cores {
         Cores::One => threads.num_threads(1),
         Cores::All => threads,
     };
-    let compile = || Engine::new(&config())?.precompile_component(bytes);
+
+    let mut config = config();
+    if let Some(functions) = functions {
+        config.enable_incremental_compilation(functions)?;
+    }
+
+    let compile = || Engine::new(&config)?.precompile_component(bytes);
+    let progress = report_progress(plugin, bytes.len());
     let compiled = threads.build_scoped(ThreadBuilder::run, |pool| pool.install(compile))?;
+    drop(progress);
+
     allocator::release_now();
     compiled
+}
+
+/// Logs that a plugin is being compiled, until the result is dropped. The compiler does not tell how far it is.
+fn report_progress(plugin: &str, bytes: usize) -> mpsc::Sender<()> {
+    let megabytes = bytes as f64 / 1e6;
+    tracing::info!("compiling {plugin} ({megabytes:.1} MB) to machine code");
+
+    let (running, ended) = mpsc::channel();
+    let (plugin, started_at) = (plugin.to_owned(), Instant::now());
+    let report = move || {
+        while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            tracing::info!("still compiling {plugin}: {} s", started_at.elapsed().as_secs());
+        }
+    };
+    // Without the thread, only the reports are missing.
+    drop(tasks::thread("plugin-progress", report));
+    running
 }
 
 fn config() -> Config {
@@ -94,8 +137,6 @@ pub fn epochs(time_ms: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::*;
 
     #[test]

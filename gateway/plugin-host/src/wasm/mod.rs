@@ -10,6 +10,7 @@ pub(super) mod deadline;
 mod download;
 pub(super) mod engine;
 pub mod exports;
+mod function_cache;
 pub(super) mod instance;
 pub(super) mod linker;
 pub(super) mod memory;

@@ -4,6 +4,7 @@ use std::{
     env, fs, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    time::SystemTime,
 };
 
 use clap::Args;
@@ -36,7 +37,11 @@ pub struct BuildArgs {
 }
 
 pub(super) fn build(args: &BuildArgs) -> Result<CommandOutput, CommandFailure> {
-    let dir = &args.dir;
+    build_in(&args.dir)
+}
+
+pub(super) fn build_in(dir: &Path) -> Result<CommandOutput, CommandFailure> {
+    let began_at = SystemTime::now();
     let file = in_folder(dir, FILE_NAME);
     let manifest = Manifest::read(&file)
         .map_err(|error| CommandFailure(format!("{}: {error}", file.display())))?;
@@ -55,6 +60,11 @@ pub(super) fn build(args: &BuildArgs) -> Result<CommandOutput, CommandFailure> {
             dir.display()
         )));
     }
+
+    // An edit during the build may be missing, so the component must count as older than that. If this fails, only
+    // the warning is lost.
+    drop(fs::File::options().write(true).open(&out).and_then(|file| file.set_modified(began_at)));
+
     let bytes = fs::metadata(&out)
         .map_err(|error| CommandFailure(format!("{}: {error}", out.display())))?
         .len();
@@ -231,11 +241,25 @@ fn python(dir: &Path, file: &str) -> Result<(), CommandFailure> {
     let tools = if cfg!(windows) { "venv/Scripts" } else { "venv/bin" };
     let [pip, componentize] =
         ["pip", "componentize-py"].map(|name| format!("{tools}/{name}{}", env::consts::EXE_SUFFIX));
-    if !dir.join(&componentize).is_file() {
+    let has_tools = dir.join(&componentize).is_file();
+    if !has_tools {
         step(dir, PYTHON, &["-m", "venv", "venv"], "install Python 3 with venv")?;
     }
-    let install = ["install", "--quiet", "--disable-pip-version-check", "-r", "requirements.txt"];
-    step(dir, &pip, &install, "it is part of venv")?;
+
+    // pip takes a second to find that nothing has changed. That is certain only for fixed versions.
+    let requirements = fs::read_to_string(dir.join("requirements.txt")).unwrap_or_default();
+    let installed = dir.join("venv/installed-requirements.txt");
+    let is_pinned = |line: &str| line.contains("==") || line.starts_with('#') || line.is_empty();
+    let is_installed = has_tools
+        && requirements.lines().all(is_pinned)
+        && fs::read_to_string(&installed).is_ok_and(|last| last == requirements);
+    if !is_installed {
+        let install =
+            ["install", "--quiet", "--disable-pip-version-check", "-r", "requirements.txt"];
+        step(dir, &pip, &install, "it is part of venv")?;
+        fs::write(installed, requirements)?;
+    }
+
     let arguments = ["--wit-path", "wit", "--world", "plugin", "componentize"];
     let arguments = [&arguments, [module.as_str(), "--output", file].as_slice()].concat();
     step(dir, &componentize, &arguments, "add it to requirements.txt")?;

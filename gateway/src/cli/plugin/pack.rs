@@ -5,7 +5,7 @@ use std::{fs, path::Path, time::Duration};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::{CommandFailure, CommandOutput, GlobalArgs, in_folder};
+use super::{CommandFailure, CommandOutput, GlobalArgs, in_folder, read_package};
 use crate::{
     app::client_options,
     commands::{
@@ -13,16 +13,20 @@ use crate::{
         plugin::secrets::{secret_paths, secrets_in_comment},
     },
     pipeline::http,
-    plugins::package::install::{Package, archive},
+    plugins::{
+        CompileCache,
+        package::install::{Package, archive},
+    },
     protocol::hex,
 };
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) fn pack(path: &Path) -> Result<CommandOutput, CommandFailure> {
+pub(super) fn pack(path: &Path, cache: &CompileCache) -> Result<CommandOutput, CommandFailure> {
     // Packed and unpacked first, so that the check sees only what its users will get.
-    let archive = Package::read(path)?.pack()?;
+    let archive = read_package(path, cache)?.pack()?;
     let mut package = Package::unpack(&archive)?;
+    package.cache = cache.clone();
     package.check()?;
     let left_out = remove_secrets(&mut package)?;
     let bytes = package.pack()?;

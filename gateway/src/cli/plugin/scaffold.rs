@@ -49,73 +49,63 @@ enum Template {
 /// Placeholder for the plugin's name in the template files.
 const NAME: &str = "NAME";
 
-macro_rules! template {
-    ($world:literal) => {
-        &[
-            ("plugin.toml", include_str!(concat!("template/", $world, "/plugin.toml.in"))),
-            (
-                "config.schema.json",
-                include_str!(concat!("template/", $world, "/config.schema.json")),
-            ),
-            ("src/lib.rs", include_str!(concat!("template/", $world, "/lib.rs.in"))),
-            ("events.jsonl", include_str!(concat!("template/", $world, "/events.jsonl"))),
-            ("golden.txt", include_str!(concat!("template/", $world, "/golden.txt"))),
-        ]
-    };
-}
-
-const COMMON: &[(&str, &str)] = &[
-    ("Cargo.toml", include_str!("template/Cargo.toml.in")),
-    (".gitignore", include_str!("template/gitignore")),
-];
-
 /// A plugin cannot have the name of the SDK's package.
 const SDK_PACKAGE: &str = "nostr-gateway-plugin";
 
-/// The name of the example plugins in other languages, and the placeholder for the path of their source file.
-const EXAMPLE: &str = "mentions";
-const SOURCE: &str = "source";
-
-macro_rules! example {
-    ($folder:literal, $source:literal: $($name:literal),* $(,)?) => {
-        &[
-            (SOURCE, example!(text $folder, $source)),
-            $(($name, example!(text $folder, $name)),)*
-        ]
+/// Paths in the new folder, with the files of a folder in `template/`.
+macro_rules! files {
+    ($folder:literal: $($path:literal $(= $file:literal)?),* $(,)?) => {
+        &[$(($path, files!(text $folder, $($file,)? $path))),*]
     };
-    (text $folder:literal, $name:literal) => {
-        include_str!(concat!("../../../../plugins/examples/", $folder, "/", $name))
+    (text $folder:literal, $file:literal $(, $path:literal)?) => {
+        include_str!(concat!("template/", $folder, "/", $file))
     };
 }
 
-const JAVASCRIPT: &[(&str, &str)] = example!(
-    "javascript", "mentions.js": "_glue/build.mjs", "_glue/console.ts", "_glue/entry.ts",
-    "_glue/events.ts", "_glue/tasks.ts", "_glue/web.ts",
-    ".npmrc", "package.json", "package-lock.json", "plugin.toml", "tsconfig.json",
-    "wit/world.wit",
+type Embedded = &'static [(&'static str, &'static str)];
+
+/// What a world adds to a project. Its plugin does the same in each language, so all share the settings and the test.
+struct WorldFiles {
+    shared: Embedded,
+    rust: &'static str,
+    javascript: &'static str,
+    typescript: &'static str,
+    python: &'static str,
+}
+
+macro_rules! world {
+    ($folder:literal) => {
+        WorldFiles {
+            shared: files!($folder:
+                "plugin.toml" = "plugin.toml.in", "config.schema.json", "events.jsonl", "golden.txt"
+            ),
+            rust: files!(text $folder, "lib.rs.in"),
+            javascript: files!(text $folder, "plugin.js"),
+            typescript: files!(text $folder, "plugin.ts"),
+            python: files!(text $folder, "plugin.py"),
+        }
+    };
+}
+
+const GITIGNORE: &str = include_str!("template/gitignore");
+
+/// What a language needs to build a plugin of any world.
+const RUST: Embedded = files!("rust": "Cargo.toml" = "Cargo.toml.in");
+const JAVASCRIPT: Embedded = files!("javascript":
+    "_glue/build.mjs", "_glue/console.ts", "_glue/entry.ts", "_glue/events.ts", "_glue/settings.ts",
+    "_glue/tasks.ts", "_glue/web.ts", ".npmrc", "package.json", "package-lock.json", "tsconfig.json",
+    "wit/world.wit" = "world.wit",
 );
-
-/// Replaces the first file of [`JAVASCRIPT`]; the others are shared.
-const TYPESCRIPT: &[(&str, &str)] = example!("typescript", "mentions.ts":);
-
-const PYTHON: &[(&str, &str)] = example!(
-    "python", "mentions.py": "_entry.py", "_fetch.py", "requirements.txt", "plugin.toml",
-    "wit/world.wit",
+const PYTHON: Embedded = files!("python":
+    "_entry.py", "_fetch.py", "_settings.py", "requirements.txt", "wit/world.wit" = "world.wit",
 );
-
-/// Test events and expected output for these examples.
-const EXPECTED: &[(&str, &str)] = &[
-    (".gitignore", include_str!("template/mentions/gitignore")),
-    ("events.jsonl", include_str!("template/mentions/events.jsonl")),
-    ("golden.txt", include_str!("template/mentions/golden.txt")),
-];
 
 impl Template {
-    const fn files(self) -> &'static [(&'static str, &'static str)] {
+    const fn files(self) -> WorldFiles {
         match self {
-            Self::EventFilter => template!("event-filter"),
-            Self::TopicPolicy => template!("topic-policy"),
-            Self::SecretRotation => template!("secret-rotation"),
+            Self::EventFilter => world!("event-filter"),
+            Self::TopicPolicy => world!("topic-policy"),
+            Self::SecretRotation => world!("secret-rotation"),
         }
     }
 }
@@ -128,22 +118,8 @@ pub(super) fn new(args: &NewArgs) -> Result<CommandOutput, CommandFailure> {
              hyphens, and start with a letter"
         )));
     }
-    if args.lang != Language::Rust && args.world != Template::EventFilter {
-        return Err(CommandFailure(
-            "this language has only a template for event filters; see \
-             docs/reference/plugin-languages.md"
-                .to_owned(),
-        ));
-    }
     let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(name));
-    let files = match args.lang {
-        Language::Rust => of_rust(name, args.world),
-        Language::Js => of_example(name, JAVASCRIPT, &format!("{name}.js")),
-        Language::Ts => {
-            of_example(name, &[TYPESCRIPT, &JAVASCRIPT[1..]].concat(), &format!("{name}.ts"))
-        }
-        Language::Python => of_example(name, PYTHON, &format!("{}.py", name.replace('-', "_"))),
-    };
+    let files = project(name, args.lang, args.world);
     let add = format!("plugin add .{}", grant_flags(&files));
     write_all(&dir, files)
         .map_err(|error| CommandFailure(format!("{}: {error}", dir.display())))?;
@@ -155,7 +131,7 @@ pub(super) fn new(args: &NewArgs) -> Result<CommandOutput, CommandFailure> {
     let text = format!(
         "created {shown}. Next steps:\n\ncd {shown}\n{own_tests}\
          nostr-gateway plugin build     # builds {name}.wasm\n\
-         nostr-gateway plugin test      # runs it on events.jsonl\n\
+         nostr-gateway plugin test      # runs it on events.jsonl; with --watch, after each save\n\
          nostr-gateway {add:<16} # installs it\n"
     );
     Ok(CommandOutput { json: json!({ "name": name, "dir": dir }), text })
@@ -178,29 +154,29 @@ fn has_no_empty_part(name: &str) -> bool {
 /// Paths in the folder and their contents.
 type Files = Vec<(String, String)>;
 
-fn of_rust(name: &str, world: Template) -> Files {
-    let named = |(path, text): &(&str, &str)| ((*path).to_owned(), text.replace(NAME, name));
-    let own = COMMON.iter().chain(world.files()).map(named);
-    let sdk = sdk::files().map(|(path, text)| (format!("sdk/{path}"), text));
-    let lock = ("Cargo.lock".to_owned(), sdk::LOCK.to_owned());
-    own.chain(sdk).chain([lock]).collect()
-}
-
-/// The example in another language, with the plugin's own name.
-fn of_example(name: &str, files: &[(&str, &str)], source: &str) -> Files {
-    let named = |(path, text): &(&str, &str)| match *path {
-        SOURCE => (source.to_owned(), (*text).to_owned()),
-        "wit/world.wit" => {
-            ((*path).to_owned(), text.replace(&format!("examples:{EXAMPLE}"), "my:plugin"))
-        }
-        // In all other files, the word is only used as the name.
-        _ => ((*path).to_owned(), text.replace(EXAMPLE, name)),
+fn project(name: &str, language: Language, template: Template) -> Files {
+    let world = template.files();
+    let (tools, source_path, source) = match language {
+        Language::Rust => (RUST, "src/lib.rs".to_owned(), world.rust),
+        Language::Js => (JAVASCRIPT, format!("{name}.js"), world.javascript),
+        Language::Ts => (JAVASCRIPT, format!("{name}.ts"), world.typescript),
+        Language::Python => (PYTHON, format!("{}.py", name.replace('-', "_")), world.python),
     };
-    let interface = sdk::interface().iter();
-    let interface = interface
-        .map(|(file, text)| (format!("wit/deps/nostr-gateway/{file}"), (*text).to_owned()));
-    let expected = EXPECTED.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned()));
-    files.iter().map(named).chain(interface).chain(expected).collect()
+
+    let own = [(source_path.as_str(), source), (".gitignore", GITIGNORE)];
+    let named = |(path, text): &(&str, &str)| ((*path).to_owned(), text.replace(NAME, name));
+    let mut files = Vec::from_iter(own.iter().chain(tools).chain(world.shared).map(named));
+
+    // Rust has the interface inside its SDK.
+    if language == Language::Rust {
+        files.extend(sdk::files().map(|(path, text)| (format!("sdk/{path}"), text)));
+        files.push(("Cargo.lock".to_owned(), sdk::LOCK.to_owned()));
+    } else {
+        for (file, text) in sdk::interface() {
+            files.push((format!("wit/deps/nostr-gateway/{file}"), (*text).to_owned()));
+        }
+    }
+    files
 }
 
 fn write_all(dir: &Path, files: Files) -> io::Result<()> {
@@ -219,59 +195,55 @@ fn write_all(dir: &Path, files: Files) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::plugins::test_run::{TestQuery, parse};
 
     #[test]
     fn the_next_steps_grant_what_the_template_uses() {
-        assert_eq!(grant_flags(&of_rust("a", Template::EventFilter)), " --grant hiding");
-        assert_eq!(grant_flags(&of_example("a", PYTHON, "a.py")), " --grant hiding");
-        assert_eq!(grant_flags(&of_rust("a", Template::SecretRotation)), "");
+        let flags = |world| grant_flags(&project("a", Language::Python, world));
+        assert_eq!(flags(Template::EventFilter), " --grant hiding");
+        assert_eq!(flags(Template::SecretRotation), "");
     }
 
     #[test]
-    fn each_template_has_a_valid_manifest_and_events() {
-        for world in [Template::EventFilter, Template::TopicPolicy, Template::SecretRotation] {
-            let dir = tempfile::tempdir().unwrap();
-            let dir = dir.path().join("new");
-            write_all(&dir, of_rust("my-plugin", world)).unwrap();
-            let manifest = Manifest::read(&dir.join("plugin.toml")).unwrap();
-            assert_eq!(
-                (manifest.id.as_str(), manifest.file.as_str()),
-                ("my-plugin", "my-plugin.wasm")
-            );
-            let value = world.to_possible_value().unwrap();
-            assert_eq!(manifest.world.name(), value.get_name());
-            let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
-            assert!(!read("src/lib.rs").contains(NAME) && !read("Cargo.toml").contains(NAME));
-            let asked = parse(&read("events.jsonl"), manifest.world).unwrap();
-            assert_eq!(asked.len(), read("golden.txt").lines().count());
-            assert!(dir.join("sdk/wit/types.wit").is_file());
-            // The events have real signatures, so they can also be published.
-            assert!(asked.iter().all(|asked| match &asked.query {
-                TestQuery::Event { event, .. } => event.sig != [0; 64],
-                _ => true,
-            }));
-            assert!(write_all(&dir, Vec::new()).is_err(), "existing folders are not overwritten");
+    fn each_template_has_its_source_a_schema_and_a_test() {
+        let sources = [
+            (Language::Rust, "src/lib.rs"),
+            (Language::Js, "my-plugin.js"),
+            (Language::Ts, "my-plugin.ts"),
+            (Language::Python, "my_plugin.py"),
+        ];
+        for &world in Template::value_variants() {
+            for (language, source) in sources {
+                let files = BTreeMap::from_iter(project("my-plugin", language, world));
+                assert!(files.contains_key(source), "{source}");
+                assert!(
+                    files.iter().all(|(path, text)| path.contains('/') || !text.contains(NAME))
+                );
+
+                let manifest = Manifest::parse(&files["plugin.toml"]).unwrap();
+                assert_eq!([&manifest.id, &manifest.file], ["my-plugin", "my-plugin.wasm"]);
+                assert_eq!(manifest.world.name(), world.to_possible_value().unwrap().get_name());
+                assert!(files.contains_key(&manifest.config_schema.unwrap()));
+
+                let cases = parse(&files["events.jsonl"], manifest.world).unwrap();
+                let expected = files["golden.txt"].lines().filter(|line| !line.starts_with('#'));
+                assert_eq!(cases.len(), expected.count());
+
+                // The events have real signatures, so they can also be published.
+                assert!(cases.iter().all(|case| match &case.query {
+                    TestQuery::Event { event, .. } => event.sig != [0; 64],
+                    _ => true,
+                }));
+            }
         }
     }
 
     #[test]
-    fn examples_in_other_languages_get_the_plugins_name() {
-        for (files, source) in [(JAVASCRIPT, "a-b.js"), (PYTHON, "a_b.py")] {
-            let files = of_example("a-b", files, source);
-            let text = |name: &str| &files.iter().find(|(path, _)| path == name).unwrap().1;
-            let manifest = Manifest::parse(text("plugin.toml")).unwrap();
-            assert_eq!((manifest.id.as_str(), manifest.file.as_str()), ("a-b", "a-b.wasm"));
-            assert!(text(source).contains("evaluate"));
-            assert!(text("wit/deps/nostr-gateway/types.wit").contains("record event"));
-            assert!(text("wit/world.wit").contains("package my:plugin;"));
-            let asked = parse(text("events.jsonl"), manifest.world).unwrap();
-            assert_eq!(asked.len(), text("golden.txt").lines().count());
-        }
-        let package = of_example("a-b", JAVASCRIPT, "a-b.js");
-        let package = &package.iter().find(|(path, _)| path == "package.json").unwrap().1;
-        assert!(package.contains("build.mjs a-b.wasm"), "{package}");
+    fn an_existing_folder_is_not_overwritten() {
+        assert!(write_all(tempfile::tempdir().unwrap().path(), Vec::new()).is_err());
     }
 
     #[test]

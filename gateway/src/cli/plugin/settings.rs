@@ -27,7 +27,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
     #[command(flatten)]
-    plugin: Plugin,
+    pub plugin: Plugin,
     /// Like reason=spam, per_author.burst=5 or words=one,two. For lists, KEY+=VALUE adds entries and
     /// KEY-=VALUE removes them. Lists and tables can also be written as in TOML
     #[arg(value_name = "KEY=VALUE")]
@@ -40,7 +40,7 @@ pub struct ConfigArgs {
 #[derive(Debug, Args)]
 pub struct SetArgs {
     #[command(flatten)]
-    plugin: Plugin,
+    pub plugin: Plugin,
     /// The keys topics, kinds, origins and directions take a list, like topics=cats,dogs; topics= means all
     /// topics. The other keys are order,
     /// on_failure (stop or pass), shadow (true or false), time_ms, memory_mib, output_bytes, kv_bytes, kv_keys,

@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use super::{CommandFailure, CommandOutput, GlobalArgs, Output, PluginDirs, capability, pack};
+use super::{
+    CommandFailure, CommandOutput, GlobalArgs, Output, PluginDirs, capability, pack,
+    warn_of_stale_build,
+};
 use crate::{
     audit::{Actor, Audit},
     commands::{
@@ -100,6 +103,7 @@ impl PluginDirs {
         global: &GlobalArgs,
     ) -> Result<CommandOutput, CommandFailure> {
         let mut package = pack::read(&args.path, args.sha256.as_deref(), global)?;
+        warn_of_stale_build(package.stale_build.as_deref());
         let mut granted = self.granted()?;
         let main_id = package.manifest.id.clone();
         let old = if args.replace || args.shadow { self.details(&main_id).ok() } else { None };
@@ -141,6 +145,11 @@ impl PluginDirs {
             if kept.is_empty() { error } else { InstallError::Unfit(error.to_string()) }
         })?;
         let folder = package.install(&self.dir, replace)?;
+
+        // The installation may have created the data directory, whose cache the gateway uses.
+        package.cache = compile_cache(&self.data_dir);
+        package.compile();
+
         let details = json!({
             "id": id,
             "version": package.manifest.version,

@@ -1,6 +1,6 @@
 //! Reads and changes the `[config]` in the manifest of an installed plugin, and nothing else in it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
@@ -44,16 +44,23 @@ impl Settings {
     }
 }
 
-/// The gateway's cache of compiled plugins. Another user, such as root beside the service, has one of their own.
-pub fn compile_cache(data_dir: &Path) -> Option<CompileCache> {
-    if !data_dir.exists() {
-        return None;
+/// The gateway's cache of compiled plugins, which also takes what `plugin test` has compiled. Another user, such as root
+/// beside the service, has only the latter.
+pub fn compile_cache(data_dir: &Path) -> CompileCache {
+    CompileCache::default().or_own(data_dir).or_of_user(user_cache_dir().as_deref())
+}
+
+/// The cache for plugins that are not installed. Their many builds must not push the gateway's plugins out of its own.
+pub fn compile_cache_of_author(data_dir: Option<&Path>) -> CompileCache {
+    let cache = CompileCache::default().or_of_user(user_cache_dir().as_deref());
+    match data_dir {
+        Some(dir) => cache.or_own(dir),
+        None => cache,
     }
-    let of_user = || {
-        let dir = directories::BaseDirs::new()?.cache_dir().join("nostr-gateway");
-        std::fs::create_dir_all(&dir).and_then(|()| CompileCache::open_own(&dir)).ok()
-    };
-    CompileCache::open_own(data_dir).ok().or_else(of_user)
+}
+
+fn user_cache_dir() -> Option<PathBuf> {
+    Some(directories::BaseDirs::new()?.cache_dir().join("nostr-gateway"))
 }
 
 /// The schema of a key in a table; null if it is not described.

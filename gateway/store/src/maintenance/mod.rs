@@ -240,7 +240,7 @@ impl Maintenance {
     }
 
     /// Removes expired events (NIP-40).
-    fn expire(&self) -> Result<(), StoreError> {
+    pub fn expire(&self) -> Result<(), StoreError> {
         let total = selection::expire(self, CHUNK)?;
         if total > 0 {
             tracing::info!(events = total, "removed expired events");

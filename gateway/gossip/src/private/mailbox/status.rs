@@ -100,6 +100,14 @@ impl TopicMailbox {
         Ok(self.known_status(names))
     }
 
+    /// Whether a letter of this member would be read now. `None` unless both gateways have a mailbox.
+    pub(in crate::private) fn reads_mail_of(&self, member: MemberId) -> Option<bool> {
+        self.with(|machine, _| {
+            let has_working_relay = machine.unread_relays().len() < machine.relays().len();
+            machine.partners().contains(&member).then_some(has_working_relay)
+        })
+    }
+
     /// The status without the events of the last moment.
     pub(super) fn known_status(&self, names: &OwnNames) -> MailboxStatus {
         // First, because a renewal that has just been made shows only in the mail.

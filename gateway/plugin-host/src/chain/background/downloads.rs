@@ -82,7 +82,7 @@ impl Work {
     }
 
     /// Gives the plugin a fetched copy, and saves it if the plugin starts with it. Returns whether the file has changed.
-    fn apply(&self, url: &str, body: &[u8]) -> Result<bool, String> {
+    pub(super) fn apply(&self, url: &str, body: &[u8]) -> Result<bool, String> {
         let shared = &self.gateway.shared;
         let id = &self.entry.id;
         let replaced =

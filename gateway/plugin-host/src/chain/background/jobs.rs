@@ -14,6 +14,7 @@ use crate::{
     job_queue::{JobQueue, RunEnd},
     recent::{JOB_TIME, LogAction},
     sanitize::one_line,
+    trace::Answer,
     wasm::{capabilities::jobs::JobCall, instance::Instance},
 };
 
@@ -22,7 +23,7 @@ const MAX_RUNNING: usize = 7;
 const MAX_WAIT_S: u64 = 86_400;
 
 /// Keeps one instance between runs.
-type Idle = Mutex<Option<Instance>>;
+pub(super) type Idle = Mutex<Option<Instance>>;
 
 impl Work {
     pub(super) async fn run_jobs(&self) {
@@ -48,7 +49,7 @@ impl Work {
     }
 
     /// Runs a job for the oldest events that wait for it, and applies its verdicts.
-    async fn run_job(
+    pub(super) async fn run_job(
         &self,
         queue: &JobQueue,
         job: &str,
@@ -112,6 +113,7 @@ impl Work {
             topics: &placement.topics,
             received_at: *received_at,
         };
+        self.entry.trace(Some(event.id), || Answer::of_job(&verdict));
         match &verdict {
             JobVerdict::Reject(reason) => {
                 self.entry.record(LogAction::Reject, reason.to_string(), event, &context)
@@ -130,7 +132,12 @@ impl Work {
     }
 
     /// Calls the plugin for a job, or for its timer if `job` is `None`. Verdicts from before a failure still count.
-    async fn call(&self, job: Option<String>, waiting: &[PendingReview], idle: &Idle) -> JobCall {
+    pub(super) async fn call(
+        &self,
+        job: Option<String>,
+        waiting: &[PendingReview],
+        idle: &Idle,
+    ) -> JobCall {
         let what = job
             .as_ref()
             .map_or("the timer".to_owned(), |job| format!("the job {}", one_line(job, 200)));
@@ -155,7 +162,12 @@ impl Work {
         *idle.lock() = instance;
         match result {
             Ok(_) => self.entry.health.clear_failure(&work),
-            Err(why) => self.record_failure(work, format!("{what} failed: {why}")),
+            Err(why) => {
+                if call.verdicts.is_empty() {
+                    self.entry.trace(None, || Answer::Failed(why.clone()));
+                }
+                self.record_failure(work, format!("{what} failed: {why}"));
+            }
         }
         let shared = &self.gateway.shared;
         let id = &self.entry.id;

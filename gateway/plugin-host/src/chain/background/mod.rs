@@ -5,6 +5,7 @@
 
 mod downloads;
 mod jobs;
+mod manual;
 
 use std::{
     sync::Arc,
@@ -13,6 +14,8 @@ use std::{
 
 use nostr_gateway_pipeline::{Ingest, Namespace, ReviewQueue, StoreError, review::JobVerdict};
 use nostr_gateway_sys::tasks::{self, OwnedTask};
+
+pub use manual::ManualBackground;
 
 use super::{PluginChain, entry::ChainEntry, health::BackgroundWork, shared::Shared};
 use crate::{

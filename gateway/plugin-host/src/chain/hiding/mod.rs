@@ -10,6 +10,7 @@ use nostr_gateway_pipeline::hiding::{HidingStore, Selection};
 use nostr_gateway_sys::tasks;
 
 pub use pass::{Applied, ApplyError, Example};
+pub use runner::ManualHiding;
 
 use super::{PluginChain, hider::Hider};
 use crate::package::manifest::{Capability, Way, World};

@@ -19,6 +19,7 @@ use super::evaluator::{Evaluator, context_of};
 use crate::{
     chain::{hider::Hider, shared::Shared},
     recent::LogAction,
+    trace::Answer,
     wasm::capabilities::HidingState,
 };
 
@@ -189,6 +190,7 @@ impl Pass {
                                 &context_of(&stored),
                             );
                         }
+                        evaluator.entry.trace(Some(stored.event.id), || Answer::of_hides(&new));
                         changes.push(evaluator.change(stored, new, &shared.services));
                     }
                 }

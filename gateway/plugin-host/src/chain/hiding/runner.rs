@@ -7,13 +7,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::hiding::Selection;
+use nostr_gateway_pipeline::hiding::{HidingStore, Selection};
 
 use super::{
     evaluator::Evaluator,
     pass::{ApplyError, Pass},
 };
 use crate::chain::{
+    PluginChain,
     hider::Hider,
     hiding_requests::{Queue, Requests},
     shared::Shared,
@@ -28,6 +29,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct Runner {
+    /// Each pause lasts this many times as long as the work before it.
+    pause_factor: u32,
     evaluators: Vec<Evaluator>,
     /// Only one long pass is in flight, because each holds the rows of its events.
     long: Option<Pass>,
@@ -36,17 +39,48 @@ struct Runner {
 
 /// Runs until the chain is stopped or dropped.
 pub fn run(shared: &Weak<Shared>, requests: &Requests) {
-    let mut runner = Runner::default();
+    let mut runner = Runner { pause_factor: PAUSE_FACTOR, ..Runner::default() };
     while !requests.is_stopped() {
-        let is_idle = runner.long.is_none() && runner.pending_long.is_empty();
-        let fresh = requests.take(if is_idle { IDLE_INTERVAL } else { Duration::ZERO });
+        let fresh = requests.take(if runner.is_idle() { IDLE_INTERVAL } else { Duration::ZERO });
         let Some(shared) = shared.upgrade() else { return };
         let Some(hider) = shared.hider.get() else { return };
         runner.round(&shared, hider, fresh);
     }
 }
 
+/// Carries out requests when it is told to, and without pauses, for `plugin test`.
+pub struct ManualHiding {
+    shared: Arc<Shared>,
+    runner: Runner,
+}
+
+impl ManualHiding {
+    pub fn new(chain: &PluginChain, store: Arc<dyn HidingStore>) -> Self {
+        chain.shared.hider.get_or_init(|| Hider::new(store));
+        Self { shared: Arc::clone(&chain.shared), runner: Runner::default() }
+    }
+
+    /// Blocks until no request is left.
+    pub fn run_requests(&mut self) {
+        let Self { shared, runner } = self;
+        let Some(hider) = shared.hider.get() else { return };
+
+        loop {
+            shared.update_hiding();
+            let fresh = shared.requests.take(Duration::ZERO);
+            if fresh.is_empty() && runner.is_idle() {
+                return;
+            }
+            runner.round(shared, hider, fresh);
+        }
+    }
+}
+
 impl Runner {
+    fn is_idle(&self) -> bool {
+        self.long.is_none() && self.pending_long.is_empty()
+    }
+
     /// Carries out the short ones of the new requests, and one page of a long one.
     fn round(&mut self, shared: &Shared, hider: &Hider, mut fresh: Queue) {
         self.drop_outdated(shared);
@@ -57,7 +91,7 @@ impl Runner {
             if let (plugin, Selection { filter, only_hidden: false, .. }) = &request {
                 shared.request_retry(plugin, Some(filter.clone()));
             }
-            let Some(mut pass) = begin(shared, hider, request) else { continue };
+            let Some(mut pass) = self.begin(shared, hider, request) else { continue };
             if pass.applied.total <= MAX_SHORT_EVENTS {
                 while self.step(shared, hider, &mut pass) {}
                 pass.finish();
@@ -67,7 +101,10 @@ impl Runner {
                 self.pending_long.push(&pass.plugin, pass.selection);
             }
         }
-        let long = self.long.take().or_else(|| begin(shared, hider, self.pending_long.pop()?));
+        let long = self.long.take().or_else(|| {
+            let request = self.pending_long.pop()?;
+            self.begin(shared, hider, request)
+        });
         let Some(mut pass) = long else { return };
         if self.step(shared, hider, &mut pass) {
             self.long = Some(pass);
@@ -93,7 +130,7 @@ impl Runner {
         let found = self.evaluators.iter().position(|own| Arc::ptr_eq(&own.entry, entry));
         let mut evaluator =
             found.map_or_else(|| Evaluator::new(entry), |at| self.evaluators.swap_remove(at));
-        let result = throttled(shared, || pass.step(shared, hider, &mut evaluator));
+        let result = self.throttled(shared, || pass.step(shared, hider, &mut evaluator));
         self.evaluators.push(evaluator);
         match result {
             Ok(()) | Err(ApplyError::Changed) if !pass.is_done() => return true,
@@ -106,24 +143,29 @@ impl Runner {
         }
         false
     }
-}
 
-fn begin(shared: &Shared, hider: &Hider, (plugin, selection): (String, Selection)) -> Option<Pass> {
-    if shared.requests.is_stopped() {
-        return None;
+    fn begin(
+        &self,
+        shared: &Shared,
+        hider: &Hider,
+        (plugin, selection): (String, Selection),
+    ) -> Option<Pass> {
+        if shared.requests.is_stopped() {
+            return None;
+        }
+        let pass = self.throttled(shared, || Pass::new(shared, hider, plugin.clone(), selection));
+        pass.map_err(|error| warn(&plugin, &error.into())).ok()
     }
-    let pass = throttled(shared, || Pass::new(shared, hider, plugin.clone(), selection));
-    pass.map_err(|error| warn(&plugin, &error.into())).ok()
-}
 
-fn throttled<T>(shared: &Shared, work: impl FnOnce() -> T) -> T {
-    let started_at = Instant::now();
-    let result = work();
-    let until = Instant::now() + started_at.elapsed() * PAUSE_FACTOR;
-    while Instant::now() < until && !shared.requests.is_stopped() {
-        thread::sleep(until.saturating_duration_since(Instant::now()).min(PAUSE_POLL_INTERVAL));
+    fn throttled<T>(&self, shared: &Shared, work: impl FnOnce() -> T) -> T {
+        let started_at = Instant::now();
+        let result = work();
+        let until = Instant::now() + started_at.elapsed() * self.pause_factor;
+        while Instant::now() < until && !shared.requests.is_stopped() {
+            thread::sleep(until.saturating_duration_since(Instant::now()).min(PAUSE_POLL_INTERVAL));
+        }
+        result
     }
-    result
 }
 
 fn warn(plugin: &str, error: &ApplyError) {

@@ -39,9 +39,6 @@ impl Manifest {
                 "it runs beside another version; `plugin add --replace` takes it live",
             );
         }
-        if self.dry_run && self.world != World::EventFilter {
-            return invalid("dry_run", "only for event filters");
-        }
         if self
             .watch
             .iter()

@@ -78,6 +78,10 @@ impl From<&Origin> for OriginKind {
 }
 
 impl AppliesTo {
+    pub fn covers_topic(&self, topic: &TopicName) -> bool {
+        self.topics.is_empty() || self.topics.contains(topic)
+    }
+
     /// A query on `/` reads all topics.
     pub fn covers_query(&self, query: &ClientQuery) -> bool {
         self.topics.is_empty()

@@ -11,6 +11,7 @@ use crate::{
     log_target::LogTarget,
     recent::{LogAction, Recent},
     sanitize::one_line,
+    trace::Trace,
     wasm::{
         bindings::nostr_gateway::plugin::log::{self, Level},
         call_error::CallError,
@@ -41,6 +42,7 @@ pub struct PluginLog {
     target: LogTarget,
     window: Mutex<Window>,
     pub recent: Recent,
+    pub trace: Trace,
 }
 
 struct Window {
@@ -56,6 +58,7 @@ impl PluginLog {
         Self {
             target,
             recent: Recent::default(),
+            trace: Trace::default(),
             window: Mutex::new(Window { started_at: Instant::now(), lines: 0, dropped: 0 }),
         }
     }

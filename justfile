@@ -21,7 +21,7 @@ fmt:
 # Formatting and lints of the gateway and its tests
 lint:
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets --test examples -- -D warnings
+    cargo clippy --workspace --all-targets --test templates -- -D warnings
 
 # The tests that need no root and no other programs. `just test NAME` runs some
 test *FILTER:

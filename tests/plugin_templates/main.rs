@@ -71,7 +71,7 @@ async fn test_template(language: &str, world: &str) {
 
     // The component is compiled once for all three.
     let (tested, progress) = project.run(&["test"], 0).await;
-    assert!(tested.contains("\nmatches ") && !tested.contains("it lacks"), "{tested}");
+    assert!(tested.contains("\nmatches ") && !tested.contains("lacks"), "{tested}");
     assert!(progress.contains("compiling my-plugin"), "{progress}");
     let (_, progress) = project.run(&["add", "--grant", "hiding"], 0).await;
     assert!(!progress.contains("compiling") && !progress.contains("older than"), "{progress}");

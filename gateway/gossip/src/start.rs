@@ -244,9 +244,9 @@ impl Gossip {
                 private::count_absences(registry.clone(), stack.clone(), pause, token.clone());
             tasks.spawn("absences", counting);
 
-            let audit = Audit::new(start.data_dir);
-            let asking = private::run_rotations(registry, policy, audit, pause, token);
-            tasks.spawn("rotation policy", asking);
+            let (stack, audit) = (stack.clone(), Audit::new(start.data_dir));
+            let rotations = private::Rotations { registry, stack, policy, audit };
+            tasks.spawn("rotation policy", rotations.run(pause, token));
         }
         let metrics = start.metrics;
         Ok(Self {

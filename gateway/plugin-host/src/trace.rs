@@ -9,7 +9,7 @@ use nostr_gateway_pipeline::{hiding::Hide, review::JobVerdict};
 use nostr_gateway_protocol::{EventId, Reason, TopicName};
 use parking_lot::Mutex;
 
-use crate::chain::verdict::Verdict;
+use crate::{chain::verdict::Verdict, package::manifest::Way};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
@@ -124,9 +124,29 @@ impl fmt::Display for Answer {
 /// One answer.
 #[derive(Debug)]
 pub struct Step {
-    /// `None` for an answer about a query, a visit or a rotation, and for the failure of a job or the timer.
-    pub event: Option<EventId>,
+    pub subject: Subject,
     pub answer: Answer,
+}
+
+/// What an answer is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subject {
+    /// The verdict about an event that goes this way, or why there is none.
+    Verdict(EventId, Way),
+    Hiding(EventId),
+    /// An event that waits for a job.
+    Waiting(EventId),
+    /// A query, a visit or a rotation. Also a run of a job or the timer that has failed.
+    Other,
+}
+
+impl Subject {
+    pub const fn event(self) -> Option<EventId> {
+        match self {
+            Self::Verdict(id, _) | Self::Hiding(id) | Self::Waiting(id) => Some(id),
+            Self::Other => None,
+        }
+    }
 }
 
 /// The answers of a plugin, in their order.
@@ -139,9 +159,9 @@ impl Trace {
     }
 
     /// Calls `answer` only if the trace is on.
-    pub fn add(&self, event: Option<EventId>, answer: impl FnOnce() -> Answer) {
+    pub fn add(&self, subject: Subject, answer: impl FnOnce() -> Answer) {
         if let Some(steps) = self.0.get() {
-            steps.lock().push(Step { event, answer: answer() });
+            steps.lock().push(Step { subject, answer: answer() });
         }
     }
 

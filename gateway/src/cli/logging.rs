@@ -47,6 +47,10 @@ const COMMAND_FILTER: &str = "error,nostr_gateway=warn,plugin=warn";
 /// The filter for `plugin test`.
 const PLUGIN_TEST_FILTER: &str = "error,plugin=debug";
 
+/// The modules that log how a plugin is compiled and cached.
+const COMPILING_TARGETS: [&str; 2] =
+    ["nostr_gateway_plugin_host::wasm::engine", "nostr_gateway_plugin_host::wasm::compile_cache"];
+
 /// The parts of the gateway that are packages, with their log targets.
 const PACKAGES: [(&str, &str); 8] = [
     ("gossip", "gossip"),
@@ -89,35 +93,31 @@ pub(super) fn init_quietly() -> Result<(), LoggingError> {
 
 /// Sets up logging for `plugin test`, with all messages of the plugin.
 pub(super) fn init_for_plugin_test(shows_compiling: bool) -> Result<(), LoggingError> {
-    let filter = filter(std::env::var(VARIABLE), PLUGIN_TEST_FILTER)?;
-    let logger = tracing_subscriber::registry()
-        .with(
-            text_layer()
-                .with_filter(filter)
-                .with_filter(filter_fn(|line| !is_about_compiling(line))),
-        )
-        .with(shows_compiling.then(compiling_layer));
-    logger.try_init().map_err(|_| LoggingError::Twice)
+    init_with_compiling(filter(std::env::var(VARIABLE), PLUGIN_TEST_FILTER)?, shows_compiling)
 }
 
 /// Sets up logging for other commands that may compile a plugin. It shows only that.
 pub(super) fn init_for_compiling() -> Result<(), LoggingError> {
-    tracing_subscriber::registry()
-        .with(compiling_layer())
-        .try_init()
-        .map_err(|_| LoggingError::Twice)
+    init_with_compiling(parse("off")?, true)
 }
 
 /// Prints the compiler's progress, and why its result is not cached, as plain lines.
-fn compiling_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
-    let layer = tracing_subscriber::fmt::layer().fmt_fields(EscapedFields).with_writer(io::stderr);
-    let plain = layer.with_ansi(false).without_time().with_level(false).with_target(false);
-    plain.with_filter(filter_fn(is_about_compiling).with_max_level_hint(Level::INFO))
-}
+fn init_with_compiling(mut filter: EnvFilter, is_shown: bool) -> Result<(), LoggingError> {
+    for target in COMPILING_TARGETS {
+        let level = if is_shown { "info" } else { "off" };
+        let directive = format!("{target}={level}").parse().expect("the targets are valid");
+        filter = filter.add_directive(directive);
+    }
 
-fn is_about_compiling(line: &Metadata<'_>) -> bool {
-    let module = line.target().strip_prefix("nostr_gateway_plugin_host::wasm::");
-    matches!(module, Some("engine" | "compile_cache")) && *line.level() <= Level::INFO
+    let is_compiling = |line: &Metadata<'_>| COMPILING_TARGETS.contains(&line.target());
+    let plain = tracing_subscriber::fmt::layer().fmt_fields(EscapedFields).with_writer(io::stderr);
+    let plain = plain.with_ansi(false).without_time().with_level(false).with_target(false);
+
+    let logger = tracing_subscriber::registry()
+        .with(plain.with_filter(filter_fn(is_compiling)))
+        .with(text_layer().with_filter(filter_fn(move |line| !is_compiling(line))))
+        .with(filter);
+    logger.try_init().map_err(|_| LoggingError::Twice)
 }
 
 fn text_layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {

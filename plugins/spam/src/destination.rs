@@ -13,6 +13,8 @@ const TRACKING: [&str; 6] = ["utm_", "ref", "fbclid=", "gclid=", "si=", "invite"
 const MESSENGERS: [&str; 8] = ["v", "vx", "wx", "wechat", "qq", "tg", "telegram", "whatsapp"];
 const MEDIA: [&str; 12] =
     ["jpg", "jpeg", "png", "gif", "webp", "avif", "mp4", "mov", "webm", "mp3", "m4a", "ogg"];
+/// Labels under which a country registers its domains, as in `co.uk`.
+const SECOND_LEVELS: [&str; 8] = ["co", "com", "org", "net", "ac", "edu", "gov", "or"];
 /// The keyboards of phones insert an animated picture as a page of these sites.
 const GIF_SITES: [&str; 2] = ["tenor.com", "giphy.com"];
 
@@ -66,9 +68,8 @@ pub fn find(readable: &Readable) -> Option<Destination> {
 /// The last two labels of a host, or three for endings like `co.uk`.
 fn registered_domain(host: &str) -> &str {
     let host = host.split(':').next().unwrap_or_default();
-    let mut labels = host.rsplit('.').map(str::len);
     let has_long_ending =
-        labels.next() == Some(2) && labels.next().is_some_and(|length| length <= 3);
+        host.rsplit('.').nth(1).is_some_and(|label| SECOND_LEVELS.contains(&label));
 
     let dot = host.rmatch_indices('.').nth(if has_long_ending { 2 } else { 1 });
     dot.map_or(host, |(at, _)| &host[at + 1..])

@@ -267,7 +267,8 @@ async fn plugin_test_compares_with_the_golden_file() {
     assert!(first.stdout.contains("no golden file"), "{first:?}");
     test(dir.path(), &["--update"]).await.assert_success();
     let said = fs::read_to_string(&golden).unwrap();
-    let verdicts: Vec<_> = said.lines().map(|line| line.split_once(' ').unwrap().1).collect();
+    let verdicts: Vec<_> =
+        said.lines().skip(1).map(|line| line.split_once(' ').unwrap().1).collect();
     assert_eq!(verdicts, ["accept", "reject blocked: no", "accept", "reject blocked: 1234"]);
     let again = test(dir.path(), &["--json"]).await.json();
     assert_eq!((&again["golden"], &again["ok"]), (&"compared".into(), &true.into()));

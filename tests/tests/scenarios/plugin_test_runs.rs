@@ -18,14 +18,19 @@ const SOON: Duration = Duration::from_secs(60);
 const FIXTURE: &str = "fixtures/fixtures.wasm";
 const FIXTURE_CAPABILITIES: &str = r#""log", "config", "clock""#;
 
-/// Runs `plugins/fixtures-jobs`, which explains its commands. Returns the golden file's lines without their names.
-async fn run_jobs(more_manifest: &str, lines: &[Value]) -> Vec<String> {
+/// A folder with `plugins/fixtures-jobs`, which explains its commands.
+fn jobs_folder(more_manifest: &str, lines: &[Value]) -> tempfile::TempDir {
     let capabilities =
         r#""log", "config", "facts", "kv", "lookup", "hiding", "downloads", "jobs", "http""#;
     let events = String::from_iter(lines.iter().map(|line| format!("{line}\n")));
     let dir = folder("fixtures-jobs/fixtures-jobs.wasm", capabilities, &events);
     append(&dir.path().join("plugin.toml"), &format!("download_urls = 'urls'\n{more_manifest}"));
+    dir
+}
 
+/// Returns the golden file's lines without their names.
+async fn run_jobs(more_manifest: &str, lines: &[Value]) -> Vec<String> {
+    let dir = jobs_folder(more_manifest, lines);
     test(dir.path(), &["--update"]).await.assert_success();
     let golden = fs::read_to_string(dir.path().join("golden.txt")).unwrap();
     golden.lines().skip(1).map(|line| line.split_once(' ').unwrap().1.to_owned()).collect()
@@ -78,6 +83,42 @@ async fn a_repeated_line_gets_its_verdict_from_the_job() {
     let verdicts = run_jobs("", &lines).await;
     assert_eq!(verdicts[1..3], ["released", "released"]);
     assert!(verdicts[4].starts_with("reject"), "{verdicts:?}");
+}
+
+/// The expected lines are those that version 0.4.0 has written.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_golden_file_passes_although_a_gateway_does_more() {
+    let lines = [
+        at(0, "now get timer"),
+        at(1, "now set a release"),
+        json!({ "kind": 20_001, "content": "wait a" }),
+        json!({ "kind": 5, "content": "wait a" }),
+    ];
+    let dir = jobs_folder("timer_s = 60", &lines);
+    let report = test(dir.path(), &["--json"]).await.json();
+    let name = |line: usize| report["events"][line]["name"].as_str().unwrap();
+
+    for (first, is_right) in [("reject blocked: none", true), ("reject blocked: other", false)] {
+        let verdicts = [first, "reject blocked: true", "released", "released"];
+        let golden =
+            (0..).zip(verdicts).map(|(line, verdict)| format!("{} {verdict}\n", name(line)));
+        fs::write(dir.path().join("golden.txt"), String::from_iter(golden)).unwrap();
+
+        let result = test(dir.path(), &[]).await;
+        assert_eq!(result.code == Some(0), is_right, "{result:?}");
+        assert_eq!(result.stdout.contains("lacks what a gateway does with 3 events"), is_right);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_verdict_about_entering_topics_is_not_that_of_the_arrival() {
+    let line = json!({ "event": { "content": "out:reject:stay" }, "topics": ["cats"] });
+    let dir = folder(FIXTURE, FIXTURE_CAPABILITIES, &line.to_string());
+    append(&dir.path().join("plugin.toml"), "applies_to.directions = ['to-topics']");
+
+    let row = test(dir.path(), &["--json"]).await.json()["events"][0].take();
+    assert_eq!(row["verdict"], "not-asked");
+    assert!(row["remark"].as_str().unwrap().starts_with("to-topics: reject"), "{row}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

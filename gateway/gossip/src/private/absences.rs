@@ -53,19 +53,20 @@ pub async fn count_absences(
             topic.mark_seen(neighbors.iter().copied());
 
             let mut absent = topic.others();
-            absent.retain(|id| !neighbors.contains(id) && topic.reach_of(*id, &stack).is_open());
+            absent.retain(|id| !neighbors.contains(id) && topic.can_hear(*id, &stack));
             topic.add_absence(absent, interval.as_secs());
         }
     }
 }
 
 impl PrivateTopic {
-    fn reach_of(&self, member: MemberId, stack: &StackHandle) -> Reach {
-        Reach {
+    pub(super) fn can_hear(&self, member: MemberId, stack: &StackHandle) -> bool {
+        let reach = Reach {
             is_banned: stack.connection_tracker().blocked.is_banned(PeerId(member.0)),
             is_online: stack.is_online(),
             reads_mail: self.mailbox().and_then(|mailbox| mailbox.reads_mail_of(member)),
-        }
+        };
+        reach.is_open()
     }
 
     fn add_absence(&self, absent: impl IntoIterator<Item = MemberId>, seconds: u64) {

@@ -59,7 +59,7 @@ pub use members::{MemberList, MemberStatus, OpenInvite, saved_members};
 pub use readers::Readers;
 pub use registry::PrivateTopicRegistry;
 pub use restore::{PreviousTopics, after_restore, identity_of, keep_left_topics};
-pub use rotation::run_rotations;
+pub use rotation::Rotations;
 pub use state::{PrivateStatus, PrivateTopic};
 pub use stream::HandshakeError;
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{Audience, Context, PendingReview, Placement};
-use nostr_gateway_protocol::{Event, EventId, TopicName};
+use nostr_gateway_protocol::{Event, TopicName};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -21,7 +21,7 @@ use crate::{
     program::Program,
     recent::LogAction,
     summary::{PluginState, PluginSummary},
-    trace::Answer,
+    trace::{Answer, Subject},
     wasm::{
         bindings::nostr_gateway::plugin::log::Level,
         capabilities::{HidingState, PluginLog},
@@ -232,7 +232,9 @@ impl ChainEntry {
             log.print(Level::Info, &format!("dry run: would {action} {}: {text}", event.id));
         }
         if action == LogAction::Failed {
-            log.trace.add(Some(event.id), || Answer::Failed(text.clone()));
+            log.trace.add(Subject::Verdict(event.id, context.direction.into()), || {
+                Answer::Failed(text.clone())
+            });
         }
         log.recent.add(action, text, self.is_dry_run(), Some((event, context)));
     }
@@ -243,8 +245,8 @@ impl ChainEntry {
     }
 
     /// See [`crate::trace`].
-    pub fn trace(&self, event: Option<EventId>, answer: impl FnOnce() -> Answer) {
-        self.log().inspect(|log| log.trace.add(event, answer));
+    pub fn trace(&self, subject: Subject, answer: impl FnOnce() -> Answer) {
+        self.log().inspect(|log| log.trace.add(subject, answer));
     }
 
     /// Logs a verdict, and returns the one that takes effect. Incoming events of owners are `exempt` from refusals.
@@ -255,7 +257,8 @@ impl ChainEntry {
         context: &Context<'_>,
         is_exempt: bool,
     ) -> Option<Verdict> {
-        self.trace(Some(event.id), || Answer::of_verdict(verdict.as_ref()));
+        let subject = Subject::Verdict(event.id, context.direction.into());
+        self.trace(subject, || Answer::of_verdict(verdict.as_ref()));
 
         let record = |action, text| self.record(action, text, event, context);
         match verdict.as_ref()? {

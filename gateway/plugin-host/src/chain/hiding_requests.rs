@@ -25,7 +25,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::{
     chain::entry::ChainEntry,
     recent::LogAction,
-    trace::Answer,
+    trace::{Answer, Subject},
     wasm::capabilities::{HidingCalls, HidingState},
 };
 
@@ -139,7 +139,7 @@ impl Arriving {
     ) {
         let Some(state) = entry.hiding() else { return };
         if let Some(hide) = calls.hides.first().filter(|_| !is_owner) {
-            entry.trace(Some(event.id), || Answer::of_hides(&calls.hides));
+            entry.trace(Subject::Hiding(event.id), || Answer::of_hides(&calls.hides));
             entry.record(LogAction::Hide, hide.reason.clone(), event, context);
             if !entry.is_dry_run() {
                 self.hides.extend(calls.hides);

@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::metrics::{PluginIdLabels, PluginLabels};
 use super::{PluginChain, entry::ChainEntry};
 use crate::{
     recent::LogAction,
-    trace::Answer,
+    trace::{Answer, Subject},
     wasm::{call_error::CallError, plugin::Plugin},
 };
 
@@ -35,14 +35,14 @@ impl PluginChain {
             Ok(result) => {
                 entry.health.succeeded();
                 count(label(&result));
-                entry.trace(None, || describe(&result));
+                entry.trace(Subject::Other, || describe(&result));
                 Some(result)
             }
             Err(failure) => {
                 count("failed");
                 let labels = PluginIdLabels { plugin: entry.id.clone() };
                 self.metrics().plugin_traps.get_or_create(&labels).inc();
-                entry.trace(None, || Answer::Failed(failure.to_string()));
+                entry.trace(Subject::Other, || Answer::Failed(failure.to_string()));
                 plugin.shared.log.recent.add_text(LogAction::Failed, failure.to_string());
                 entry.health.failed(&plugin.shared.log, &failure, permit);
                 None

@@ -33,18 +33,24 @@ impl RotationPolicy for PluginChain {
                 continue;
             }
 
-            match self.ask_about_rotation(entry, query) {
-                Some(Some(rotation)) if entry.is_dry_run() => {
-                    let ids = Vec::from_iter(rotation.excluded.iter().map(|member| &member.id));
-                    let summary = format!("{} {ids:?}", query.epoch);
-                    log_once(entry, query, summary, LogAction::Rotate, describe(query, &rotation));
-                }
-                Some(Some(rotation)) => decided = Some(rotation),
-                Some(None) => {
-                    let text = format!("{}: the secret of epoch {}", query.name, query.epoch);
-                    log_once(entry, query, query.epoch.to_string(), LogAction::Keep, text);
-                }
-                None => {}
+            let Some((decision, reason)) = self.ask_about_rotation(entry, query) else { continue };
+            let Decision::Rotate(plan) = decision else {
+                let text = format!("{}: the secret of epoch {}", query.name, query.epoch);
+                log_once(entry, query, query.epoch.to_string(), LogAction::Keep, text);
+                continue;
+            };
+
+            let mut excluded = query.members.clone();
+            excluded.retain(|member| !member.is_self && plan.exclude.contains(&member.id));
+            let rotation =
+                Rotation { plugin: entry.id.clone(), reason, grace: plan.grace, excluded };
+
+            if entry.is_dry_run() {
+                let ids = Vec::from_iter(rotation.excluded.iter().map(|member| &member.id));
+                let summary = format!("{} {ids:?}", query.epoch);
+                log_once(entry, query, summary, LogAction::Rotate, describe(query, &rotation));
+            } else {
+                decided = Some(rotation);
             }
         }
         decided
@@ -61,12 +67,12 @@ impl RotationPolicy for PluginChain {
 }
 
 impl PluginChain {
-    /// Returns `None` if the plugin fails, and `Some(None)` if it keeps the secret.
+    /// Returns the decision and its reason, or `None` if the plugin fails.
     fn ask_about_rotation(
         &self,
         entry: &ChainEntry,
         query: &RotationQuery,
-    ) -> Option<Option<Rotation>> {
+    ) -> Option<(Decision, String)> {
         let mut output = Vec::new();
         let decision = self.ask_once(
             entry,
@@ -87,12 +93,7 @@ impl PluginChain {
                 }
             },
         )?;
-        let Decision::Rotate(plan) = decision else { return Some(None) };
-
-        let mut excluded = query.members.clone();
-        excluded.retain(|member| !member.is_self && plan.exclude.contains(&member.id));
-        let (plugin, reason) = (entry.id.clone(), output.join("; "));
-        Some(Some(Rotation { plugin, reason, grace: plan.grace, excluded }))
+        Some((decision, output.join("; ")))
     }
 }
 

@@ -8,8 +8,11 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{Event, Prefix, VerifiedEvent, kinds::Class};
 
-use super::{Answer, Arrival, LaterChange, LineResult, TestRun};
-use crate::trace::Step;
+use super::{Answer, Arrival, LaterChange, LineResult, Mode, TestGateway, TestRun};
+use crate::{
+    package::manifest::Way,
+    trace::{Step, Subject},
+};
 
 impl TestRun {
     pub(super) fn ask_about_event(
@@ -36,30 +39,63 @@ impl TestRun {
         policy.join(&arrival.topics);
         policy.join(arrival.origin.topic().cloned().as_slice());
 
-        let outcome = if self.gateway.store.presence(event, &arrival.topics)? == Presence::Known {
-            Outcome::Duplicate
-        } else {
-            self.gateway.runtime.block_on(self.gateway.ingest.submit(Candidate {
-                event: Event::clone(event),
-                origin: arrival.origin.clone(),
-                target: Target::Topics(arrival.topics.clone()),
-            }))
-        };
-        self.gateway.runtime.block_on(policy.wait_for_effects());
+        if self.mode == Mode::FirstVerdicts {
+            return self.receive_directly(event, arrival);
+        }
 
-        let steps = self.plugin.take_steps();
-        if !steps.is_empty() {
-            let mut result = self.result_of(steps);
+        let outcome = self.submit(event, arrival)?;
+        let mut result = self.result_of(Way::In);
+        if result.answer != Answer::NotAsked {
             result.remark = result.remark.or_else(|| overruling(event, &result.answer, &outcome));
             return Ok(result);
         }
 
         // A test file may repeat a line, or have an event that never reaches a plugin. Its author still wants the verdict.
         self.evaluate_directly(event, arrival)?;
-        let mut result = self.result_of(self.plugin.take_steps());
-        result.is_bypassed = true;
-        if result.answer != Answer::NotAsked {
-            result.remark = Some(format!("a gateway does not ask: {}", why_not_asked(&outcome)));
+        let direct = self.result_of(Way::In);
+        if direct.answer == Answer::NotAsked {
+            return Ok(result);
+        }
+        let remark = format!("a gateway does not ask: {}", why_not_asked(&outcome));
+        Ok(LineResult { remark: Some(remark), ..direct })
+    }
+
+    fn submit(&self, event: &VerifiedEvent, arrival: &Arrival) -> Result<Outcome, StoreError> {
+        let TestGateway { ingest, store, runtime, .. } = &self.gateway;
+
+        // The pipeline would ask about a copy without a public topic, but not let it wait for its job.
+        if store.presence(event, &arrival.topics)? == Presence::Known {
+            return Ok(Outcome::Duplicate);
+        }
+
+        let outcome = runtime.block_on(ingest.submit(Candidate {
+            event: Event::clone(event),
+            origin: arrival.origin.clone(),
+            target: Target::Topics(arrival.topics.clone()),
+        }));
+        runtime.block_on(self.plugin.policy.wait_for_effects());
+        Ok(outcome)
+    }
+
+    fn receive_directly(
+        &self,
+        event: &VerifiedEvent,
+        arrival: &Arrival,
+    ) -> Result<LineResult, StoreError> {
+        self.evaluate_directly(event, arrival)?;
+        self.store_if_passed(self.result_of(Way::In), event, arrival)
+    }
+
+    fn store_if_passed(
+        &self,
+        result: LineResult,
+        event: &VerifiedEvent,
+        arrival: &Arrival,
+    ) -> Result<LineResult, StoreError> {
+        if let Answer::Accept | Answer::Hide(_) | Answer::Route(_) | Answer::NotAsked =
+            result.answer
+        {
+            store_directly(&*self.gateway.store, event, arrival)?;
         }
         Ok(result)
     }
@@ -100,20 +136,25 @@ impl TestRun {
     /// An event that leaves has been stored before, so later lookups find it.
     fn send(&self, event: &VerifiedEvent, arrival: &Arrival) -> Result<LineResult, StoreError> {
         drop(self.plugin.policy.clone().check_outbound(event, &context_of(arrival)));
-        let result = LineResult { is_bypassed: true, ..self.result_of(self.plugin.take_steps()) };
-
-        if matches!(result.answer, Answer::Accept | Answer::Route(_) | Answer::NotAsked) {
-            store_directly(&*self.gateway.store, event, arrival)?;
-        }
-        Ok(result)
+        self.store_if_passed(self.result_of(arrival.direction().into()), event, arrival)
     }
 
-    /// The steps of an event are how the plugin hides it, its verdict, and its verdict about entering the topics.
-    fn result_of(&self, steps: Vec<Step>) -> LineResult {
-        let mut answers = steps.into_iter().map(|step| step.answer).peekable();
-        let hidden = answers.next_if(|answer| matches!(answer, Answer::Hide(_)));
-        let mut result = LineResult::untimed(answers.next().unwrap_or(Answer::NotAsked));
+    /// Takes the plugin's answers about an event that has gone this way.
+    fn result_of(&self, way: Way) -> LineResult {
+        let (mut verdict, mut hidden, mut outbound) = (None, None, None);
 
+        // The first verdict counts, because it has the cause of a failure.
+        for Step { subject, answer } in self.plugin.take_steps() {
+            let place = match subject {
+                Subject::Verdict(_, own) if own == way => &mut verdict,
+                Subject::Verdict(..) => &mut outbound,
+                Subject::Hiding(_) => &mut hidden,
+                Subject::Waiting(_) | Subject::Other => continue,
+            };
+            place.get_or_insert(answer);
+        }
+
+        let mut result = LineResult::untimed(verdict.unwrap_or(Answer::NotAsked));
         match (&result.answer, hidden) {
             (Answer::Accept, Some(hidden)) => result.answer = hidden,
             (Answer::Route(_), Some(answer)) => {
@@ -122,11 +163,7 @@ impl TestRun {
             _ => {}
         }
 
-        // A failure is reported twice: with its cause, and as a missing verdict.
-        if matches!(result.answer, Answer::Failed(_)) {
-            answers.next();
-        }
-        let outbound = answers.find(|answer| *answer != Answer::Accept);
+        let outbound = outbound.filter(|answer| *answer != Answer::Accept);
         result.remark = outbound.map(|answer| format!("to-topics: {answer}"));
         result
     }

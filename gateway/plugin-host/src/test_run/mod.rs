@@ -16,7 +16,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    EventWriter, Ingest, JoinedTopics, Policy, ReviewQueue, RotationPolicy, StoreError,
+    EventWriter, Ingest, JoinedTopics, Policy, Presence, ReviewQueue, RotationPolicy, StoreError,
     VisitPolicy, hiding::HidingStore,
 };
 use nostr_gateway_protocol::EventId;
@@ -30,12 +30,9 @@ pub use input::{Arrival, LineError, TestCase, TestQuery, parse};
 use crate::{
     HostServices, PluginChain,
     chain::{background::ManualBackground, entry::ChainEntry, hiding::ManualHiding},
-    package::{
-        install::{InstallError, Package},
-        manifest::{Capability, Manifest},
-    },
+    package::install::{InstallError, Package},
     scripted_http::ScriptedHttp,
-    trace::Step,
+    trace::{Step, Subject},
 };
 use policy::TestPolicy;
 use time::Schedule;
@@ -51,6 +48,14 @@ pub struct TestGateway {
     /// Blocks.
     pub remove_expired: Box<dyn Fn() -> Result<(), StoreError>>,
     pub runtime: Handle,
+}
+
+/// How much of the gateway a test runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Whole,
+    /// As version 0.4.0, for its golden files: one call for each line, and the first run of its jobs.
+    FirstVerdicts,
 }
 
 /// A plugin that has started, and needs a pipeline to become a [`TestRun`].
@@ -71,8 +76,6 @@ pub struct LineResult {
     /// What the gateway does, if the answer does not tell.
     pub remark: Option<String>,
     pub later: Vec<LaterChange>,
-    /// The event has not come to the plugin by way of the pipeline.
-    is_bypassed: bool,
 }
 
 /// A new decision about an earlier event.
@@ -99,6 +102,7 @@ enum Source {
 pub struct TestRun {
     plugin: TestedPlugin,
     gateway: TestGateway,
+    mode: Mode,
     background: Option<ManualBackground>,
     hiding: ManualHiding,
     schedule: Schedule,
@@ -108,15 +112,9 @@ pub struct TestRun {
     results: TestResults,
 }
 
-/// Whether a plugin can decide about an event after its arrival.
-pub fn decides_later(manifest: &Manifest) -> bool {
-    let linked = manifest.linked();
-    linked.contains(&Capability::HIDING) || linked.contains(&Capability::JOBS)
-}
-
 impl LineResult {
     const fn untimed(answer: Answer) -> Self {
-        Self { answer, took: None, remark: None, later: Vec::new(), is_bypassed: false }
+        Self { answer, took: None, remark: None, later: Vec::new() }
     }
 }
 
@@ -163,6 +161,7 @@ impl TestRun {
     pub fn run(
         plugin: TestedPlugin,
         gateway: TestGateway,
+        mode: Mode,
         stored: &[TestCase],
         cases: &[TestCase],
     ) -> Result<TestResults, StoreError> {
@@ -177,6 +176,7 @@ impl TestRun {
             results: TestResults { lines: Vec::new(), stored: Vec::new() },
             plugin,
             gateway,
+            mode,
         };
 
         for (index, case) in stored.iter().enumerate() {
@@ -193,33 +193,42 @@ impl TestRun {
         self.line = case.line;
 
         // A response is in place before the timer's first run. No time passes for it.
-        if !matches!(case.query, TestQuery::Http(..)) {
-            self.pass_time(case.now)?;
-        }
+        let lets_time_pass = self.mode == Mode::Whole && !matches!(case.query, TestQuery::Http(..));
+        let timer_failure = if lets_time_pass { self.pass_time(case.now)? } else { None };
         clock::simulate(case.now);
 
         // A pause lasts for real time, so the result would depend on the speed of the machine.
         self.plugin.entry.health.breaker.lift();
 
-        let mut result = self.ask(&case.query)?;
         let own_event = case.event().map(|event| event.id);
+        let was_stored = self.is_stored(case)?;
+        let mut result = self.ask(&case.query)?;
+        result.remark =
+            result.remark.or(timer_failure.map(|why| format!("the timer has failed: {why}")));
 
-        // What becomes of a repeated event is listed with the line that has stored it.
-        let is_repeated = own_event.is_some_and(|id| self.sources.contains_key(&id));
-        if !(is_repeated && result.is_bypassed && !matches!(result.answer, Answer::Hold(_))) {
+        // What becomes of a stored event is listed with the line that has stored it, unless it waits again.
+        if !was_stored || matches!(result.answer, Answer::Hold(_)) {
             self.note_event(case, Source::Line(self.results.lines.len()));
         }
 
         // The jobs that a line queues belong to its answer.
         let mut steps = self.run_jobs()?;
-        let is_own_verdict = |step: &Step| step.event.is_none_or(|id| Some(id) == own_event);
+        let is_own_verdict = |step: &Step| {
+            matches!(step.subject, Subject::Other)
+                || own_event.map(Subject::Waiting) == Some(step.subject)
+        };
         if let Some(index) = steps.iter().position(is_own_verdict) {
             result.answer = steps.remove(index).answer;
         }
 
         self.results.lines.push(result);
         self.list_changes(steps);
-        self.settle()
+        if self.mode == Mode::Whole { self.settle() } else { Ok(()) }
+    }
+
+    fn is_stored(&self, case: &TestCase) -> Result<bool, StoreError> {
+        let Some(event) = case.event() else { return Ok(false) };
+        Ok(self.gateway.store.presence(event, &[])? == Presence::Known)
     }
 
     fn ask(&mut self, query: &TestQuery) -> Result<LineResult, StoreError> {
@@ -287,11 +296,11 @@ impl TestRun {
         }
     }
 
-    /// Lists decisions with the source of their event. The failures of the timer and of retried jobs are only
-    /// in the log, as in a gateway.
+    /// Lists decisions with the source of their event. The failures of retried jobs are only in the log, as
+    /// in a gateway.
     fn list_changes(&mut self, steps: Vec<Step>) {
-        for Step { event, answer } in steps {
-            let later = match event.and_then(|id| self.sources.get(&id)) {
+        for Step { subject, answer } in steps {
+            let later = match subject.event().and_then(|id| self.sources.get(&id)) {
                 Some(Source::Line(index)) => &mut self.results.lines[*index].later,
                 Some(Source::Stored(index)) => &mut self.results.stored[*index],
                 None => continue,

@@ -9,11 +9,13 @@ use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::clock;
 
-use super::{TestCase, TestQuery, TestRun};
+use super::{Answer, TestCase, TestQuery, TestRun};
 use crate::chain::entry::ChainEntry;
 
 /// Runs of the timer between two lines. The rest of a longer gap is skipped, so that a file may span years.
 const MAX_TIMER_RUNS: u32 = 1_000;
+/// The same for the times at which jobs run. One that always hits the rate limit would be retried without end.
+const MAX_STOPS: u32 = 5_000;
 /// While events wait, time passes in steps of at most this many seconds. The store takes a leap for a sleep of the
 /// machine, in which they do not age.
 const MAX_STEP_S: u64 = 120;
@@ -55,20 +57,21 @@ impl Schedule {
 }
 
 impl TestRun {
-    /// Does all that is due up to this time, each thing at its own time.
-    pub(super) fn pass_time(&mut self, until: u64) -> Result<(), StoreError> {
-        let (began_at, mut now) = match self.schedule.span {
-            Some((_, latest)) if until <= latest => return Ok(()),
+    /// Does all that is due up to this time, each thing at its own time. Returns why the timer has failed, if it has.
+    pub(super) fn pass_time(&mut self, until: u64) -> Result<Option<String>, StoreError> {
+        let (started_at, mut now) = match self.schedule.span {
+            Some((_, latest)) if until <= latest => return Ok(None),
             Some(span) => span,
             None => (until, until),
         };
-        let mut timer_runs = 0;
+        let (mut stops, mut timer_runs, mut timer_failure) = (0, 0, None);
 
         loop {
-            now = self.next_stop(began_at, now, until);
+            stops += 1;
+            now = if stops < MAX_STOPS { self.next_stop(started_at, now, until) } else { until };
             clock::simulate(now);
             if let Some(background) = &self.background {
-                background.set_elapsed((now - began_at).min(MAX_ELAPSED_S));
+                background.set_elapsed((now - started_at).min(MAX_ELAPSED_S));
             }
             self.gateway.runtime.block_on(self.gateway.store.running_since(now))?;
 
@@ -78,27 +81,29 @@ impl TestRun {
             if let Some(interval) = self.schedule.timer_s
                 && self.schedule.next_timer <= now
             {
-                self.run_timer();
+                if let Answer::Failed(why) = self.run_timer() {
+                    timer_failure.get_or_insert(why);
+                }
                 timer_runs += 1;
-                let earliest = if timer_runs < MAX_TIMER_RUNS { now } else { until };
+                let earliest = if timer_runs + 1 < MAX_TIMER_RUNS { now } else { until };
                 self.schedule.next_timer = now.saturating_add(interval).max(earliest);
             }
             self.settle()?;
 
             if now == until {
-                self.schedule.span = Some((began_at, now));
-                return Ok(());
+                self.schedule.span = Some((started_at, now));
+                return Ok(timer_failure);
             }
         }
     }
 
     /// The next time after `now` at which something is due, or `until`.
-    fn next_stop(&self, began_at: u64, now: u64, until: u64) -> u64 {
+    fn next_stop(&self, started_at: u64, now: u64, until: u64) -> u64 {
         let Schedule { timer_s, next_timer, expiries, .. } = &self.schedule;
         let job = self.background.as_ref().and_then(|background| background.next_job());
         let job = job
             .filter(|elapsed| *elapsed <= MAX_ELAPSED_S)
-            .map(|elapsed| began_at.saturating_add(elapsed).min(now.saturating_add(MAX_STEP_S)));
+            .map(|elapsed| started_at.saturating_add(elapsed).min(now.saturating_add(MAX_STEP_S)));
 
         let due = [job, timer_s.map(|_| *next_timer), expiries.first().copied()];
         let next = due.into_iter().flatten().min().unwrap_or(until);

@@ -84,11 +84,18 @@ impl CompileCache {
     #[must_use]
     pub fn or_of_user(self, dir: Option<&Path>) -> Self {
         let Some(dir) = dir else { return self };
-        if self.folders.is_empty() {
-            // If this fails, the folder is left out.
-            drop(create_private_dir(dir));
+        if !self.folders.is_empty() {
+            return self.or_own(dir);
         }
-        self.or_own(dir)
+
+        let created = create_private_dir(dir).and_then(|()| require_own(&fs::metadata(dir)?));
+        match created.and_then(|()| CacheFolder::open(dir)) {
+            Ok(folder) => Self { folders: vec![folder], is_incremental: true },
+            Err(error) => {
+                tracing::warn!("cannot cache compiled plugins in {}: {error}", dir.display());
+                self
+            }
+        }
     }
 
     /// Returns the component of a plugin from the cache, or compiles and caches it. A failing cache is only logged.

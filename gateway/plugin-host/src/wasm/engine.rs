@@ -96,11 +96,11 @@ pub fn precompile(
 }
 
 /// Logs that a plugin is being compiled, until the result is dropped. The compiler does not tell how far it is.
-fn report_progress(plugin: &str, bytes: usize) -> mpsc::Sender<()> {
+fn report_progress(plugin: &str, bytes: usize) -> mpsc::SyncSender<()> {
     let megabytes = bytes as f64 / 1e6;
     tracing::info!("compiling {plugin} ({megabytes:.1} MB) to machine code");
 
-    let (running, ended) = mpsc::channel();
+    let (running, ended) = mpsc::sync_channel(0);
     let (plugin, started_at) = (plugin.to_owned(), Instant::now());
     let report = move || {
         while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {

@@ -38,7 +38,7 @@ impl Downtimes {
 
     /// Records that the gateway runs now. A longer gap since the last time was a downtime.
     fn observe(&mut self, now: u64, max_gap_s: u64) {
-        if now > self.now + max_gap_s {
+        if now > self.now.saturating_add(max_gap_s) {
             self.spans.push(self.now..now);
             let excess = self.spans.len().saturating_sub(MAX_DOWNTIMES);
             self.spans.drain(..excess);

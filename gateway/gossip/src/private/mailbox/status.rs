@@ -102,9 +102,8 @@ impl TopicMailbox {
 
     /// Whether a letter of this member would be read now. `None` unless both gateways have a mailbox.
     pub(in crate::private) fn reads_mail_of(&self, member: MemberId) -> Option<bool> {
-        self.with(|machine, _| {
-            let has_working_relay = machine.unread_relays().len() < machine.relays().len();
-            machine.partners().contains(&member).then_some(has_working_relay)
+        self.with(|machine, context| {
+            machine.partners().contains(&member).then(|| machine.knows_mail_of(member, context.now))
         })
     }
 

@@ -14,7 +14,7 @@ use crate::{
     job_queue::{JobQueue, RunEnd},
     recent::{JOB_TIME, LogAction},
     sanitize::one_line,
-    trace::Answer,
+    trace::{Answer, Subject},
     wasm::{capabilities::jobs::JobCall, instance::Instance},
 };
 
@@ -113,7 +113,7 @@ impl Work {
             topics: &placement.topics,
             received_at: *received_at,
         };
-        self.entry.trace(Some(event.id), || Answer::of_job(&verdict));
+        self.entry.trace(Subject::Waiting(event.id), || Answer::of_job(&verdict));
         match &verdict {
             JobVerdict::Reject(reason) => {
                 self.entry.record(LogAction::Reject, reason.to_string(), event, &context)
@@ -164,7 +164,7 @@ impl Work {
             Ok(_) => self.entry.health.clear_failure(&work),
             Err(why) => {
                 if call.verdicts.is_empty() {
-                    self.entry.trace(None, || Answer::Failed(why.clone()));
+                    self.entry.trace(Subject::Other, || Answer::Failed(why.clone()));
                 }
                 self.record_failure(work, format!("{what} failed: {why}"));
             }

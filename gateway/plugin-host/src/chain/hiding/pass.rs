@@ -19,7 +19,7 @@ use super::evaluator::{Evaluator, context_of};
 use crate::{
     chain::{hider::Hider, shared::Shared},
     recent::LogAction,
-    trace::Answer,
+    trace::{Answer, Subject},
     wasm::capabilities::HidingState,
 };
 
@@ -190,7 +190,9 @@ impl Pass {
                                 &context_of(&stored),
                             );
                         }
-                        evaluator.entry.trace(Some(stored.event.id), || Answer::of_hides(&new));
+                        evaluator
+                            .entry
+                            .trace(Subject::Hiding(stored.event.id), || Answer::of_hides(&new));
                         changes.push(evaluator.change(stored, new, &shared.services));
                     }
                 }

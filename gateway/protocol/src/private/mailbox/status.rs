@@ -5,7 +5,12 @@ use std::collections::{BTreeSet, HashSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Mailbox, Report, backoff::Backoff, incoming::Received, plan::Pair};
+use super::{
+    Mailbox, Report,
+    backoff::Backoff,
+    incoming::Received,
+    plan::{OwnRelay, Pair},
+};
 use crate::{EventId, private::MemberId};
 
 /// Where the events for a member are.
@@ -228,6 +233,15 @@ impl Mailbox {
             }
         }
         mail
+    }
+
+    /// Whether this gateway would know if a member had written: one of its relays works, and what it has is applied.
+    pub fn knows_mail_of(&self, member: MemberId, now: u64) -> bool {
+        let is_read = |own: &OwnRelay| own.read_at.is_some() && own.backoff.error.is_none();
+
+        self.has_read(now)
+            && self.present_relays().any(|(_, own)| is_read(own))
+            && self.pairs.get(&member).is_some_and(|pair| !pair.has_unapplied_head())
     }
 
     /// This member's relays that cannot be read.

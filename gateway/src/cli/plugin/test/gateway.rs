@@ -17,7 +17,9 @@ use crate::{
     plugins::{
         HostServices,
         package::install::Package,
-        test_run::{self, TestCase, TestGateway, TestQuery, TestResults, TestRun, TestedPlugin},
+        test_run::{
+            self, Mode, TestCase, TestGateway, TestQuery, TestResults, TestRun, TestedPlugin,
+        },
     },
     protocol::{OwnUrls, limits::Limits},
     store::{
@@ -29,6 +31,7 @@ use crate::{
 /// Runs a plugin on `cases`, which are not empty, in a store that has the events of `stored`.
 pub fn run(
     package: &Package,
+    mode: Mode,
     stored: &[TestCase],
     cases: &[TestCase],
 ) -> Result<TestResults, CommandFailure> {
@@ -42,13 +45,14 @@ pub fn run(
     let opening = Store::open(dir.path(), &config, StoreSetup::default(), Arc::default());
     let store = Arc::new(runtime.block_on(opening)?);
 
-    let results = run_in_store(package, stored, cases, &store, &runtime);
+    let results = run_in_store(package, mode, stored, cases, &store, &runtime);
     runtime.block_on(store.close());
     results
 }
 
 fn run_in_store(
     package: &Package,
+    mode: Mode,
     stored: &[TestCase],
     cases: &[TestCase],
     store: &Arc<Store>,
@@ -94,7 +98,7 @@ fn run_in_store(
         remove_expired: Box::new(move || expiring.remove_expired()),
         runtime: runtime.handle().clone(),
     };
-    let results = TestRun::run(plugin, gateway, stored, cases);
+    let results = TestRun::run(plugin, gateway, mode, stored, cases);
     runtime.block_on(ingest.stop());
     Ok(results?)
 }

@@ -24,8 +24,8 @@ pub enum Golden {
 pub struct Comparison {
     /// One line each.
     pub differences: Vec<String>,
-    /// The events with later changes that the file is too old to have.
-    pub uncompared: usize,
+    /// The events about which a gateway does more than an old file says, or something else.
+    pub outdated: usize,
 }
 
 impl Golden {
@@ -59,25 +59,24 @@ impl Golden {
         }
     }
 
-    /// Compares the rows with the file, or writes it. Only a plugin that `decides_later` gets the header.
-    pub fn apply(
-        &self,
-        rows: &[Row],
-        decides_later: bool,
-        events: &Path,
-    ) -> Result<Comparison, CommandFailure> {
+    /// Compares the rows with the file, or writes it.
+    pub fn apply(&self, rows: &[Row], events: &Path) -> Result<Comparison, CommandFailure> {
         match self {
             Self::None => Ok(Comparison::default()),
             Self::Read(_, text) => Ok(compare(text, rows, events)),
             Self::Written(file) => {
-                let header = decides_later.then(|| HEADER.to_owned());
-                let lines = header.into_iter().chain(rows.iter().map(Row::summary));
+                let lines = [HEADER.to_owned()].into_iter().chain(rows.iter().map(Row::summary));
                 let text = String::from_iter(lines.map(|line| line + "\n"));
 
                 fs::write(file, text).map_err(|error| in_file(file, &error))?;
                 Ok(Comparison::default())
             }
         }
+    }
+
+    /// Whether it is read, and has only the first verdicts.
+    pub fn is_old(&self) -> bool {
+        matches!(self, Self::Read(_, text) if text.trim_start().lines().next().map(str::trim) != Some(HEADER))
     }
 
     pub const fn name(&self) -> &'static str {
@@ -101,10 +100,10 @@ impl Golden {
                 let differences = count(comparison.differences.len(), "difference", "differences");
                 format!("{differences} from {}; --update replaces it\n", file.display())
             }
-            Self::Read(file, _) if comparison.uncompared > 0 => format!(
-                "matches {}\nit lacks the later changes of {}; --update adds them\n",
+            Self::Read(file, _) if comparison.outdated > 0 => format!(
+                "matches {}\nit has only first verdicts, and lacks what a gateway does with {}; --update replaces it\n",
                 file.display(),
-                count(comparison.uncompared, "event", "events")
+                count(comparison.outdated, "event", "events")
             ),
             Self::Read(file, _) => format!("matches {}\n", file.display()),
         }
@@ -120,7 +119,7 @@ fn compare(golden: &str, rows: &[Row], events: &Path) -> Comparison {
     let lines = if has_later_changes {
         Vec::from_iter(rows.iter().map(Row::summary))
     } else {
-        comparison.uncompared = rows.iter().filter(|row| !row.later.is_empty()).count();
+        comparison.outdated = rows.iter().filter(|row| !row.later.is_empty()).count();
         Vec::from_iter(rows.iter().filter(|row| row.answer.is_some()).map(Row::on_arrival))
     };
 
@@ -172,15 +171,15 @@ mod tests {
         let hidden = [Answer::Hide("spam".to_owned())];
         let rows = [row(1, "a", Some(Answer::Accept), &hidden), row(1, "s", None, &hidden)];
 
-        for (golden, differences, uncompared) in [
+        for (golden, differences, outdated) in [
             ("a accept", 0, 2),
             ("a hide spam", 1, 2),
             ("# with later changes\na accept", 2, 0),
             ("# with later changes\na accept, then hide spam\ns stored, then hide spam", 0, 0),
         ] {
             let comparison = compare(golden, &rows, Path::new("e.jsonl"));
-            let counts = (comparison.differences.len(), comparison.uncompared);
-            assert_eq!(counts, (differences, uncompared), "{golden}");
+            let counts = (comparison.differences.len(), comparison.outdated);
+            assert_eq!(counts, (differences, outdated), "{golden}");
         }
     }
 }

@@ -15,9 +15,9 @@ use std::{
 use clap::Args;
 
 use super::{CommandFailure, Failure, Outcome, Output, in_folder, read_package};
-use crate::plugins::{CompileCache, package::install::InstallError, test_run};
+use crate::plugins::{CompileCache, package::install::InstallError, test_run::Mode};
 use cases::read_cases;
-use golden::Golden;
+use golden::{Comparison, Golden};
 use report::{Report, Row};
 
 /// Default file names in the plugin's folder.
@@ -109,8 +109,19 @@ fn run(args: &TestArgs, paths: &TestFiles, cache: &CompileCache) -> Result<Repor
     let stored = args.store.as_deref().map(read).transpose()?.unwrap_or_default();
     let golden = Golden::open(paths, args.update)?;
 
-    let rows = Row::all(&stored, &cases, gateway::run(&package, &stored, &cases)?);
-    let comparison = golden.apply(&rows, test_run::decides_later(&manifest), &paths.events)?;
+    let run_as = |mode| -> Result<_, CommandFailure> {
+        let rows = Row::all(&stored, &cases, gateway::run(&package, mode, &stored, &cases)?);
+        let comparison = golden.apply(&rows, &paths.events)?;
+        Ok((rows, comparison))
+    };
+    let (rows, mut comparison) = run_as(Mode::Whole)?;
+
+    // A file of version 0.4.0 still passes if only the way of testing has changed. The table shows the gateway's result.
+    let differences = comparison.differences.len();
+    if differences > 0 && golden.is_old() && run_as(Mode::FirstVerdicts)?.1.differences.is_empty() {
+        comparison =
+            Comparison { differences: Vec::new(), outdated: differences.max(comparison.outdated) };
+    }
     Ok(Report { manifest, rows, golden, comparison })
 }
 

@@ -144,10 +144,10 @@ impl Report {
         self.rows.iter().filter(|row| row.answer.is_some())
     }
 
-    /// How often the plugin has refused for each reason in the end, the most frequent first.
+    /// How often the plugin has refused for each reason with its first verdict, the most frequent first.
     fn refusals(&self) -> Vec<(String, usize)> {
         let mut counts = BTreeMap::new();
-        for answer in self.rows.iter().filter_map(|row| row.answers().last()) {
+        for answer in self.rows.iter().filter_map(|row| row.answer.as_ref()) {
             let reason = match answer {
                 Answer::Reject(Some(reason)) => reason.to_string(),
                 Answer::Reject(None) | Answer::ShadowReject | Answer::Hold(_) => answer.to_string(),
@@ -188,6 +188,7 @@ impl Report {
             "p99_us": times.p99,
             "golden": self.golden.name(),
             "differences": self.comparison.differences,
+            "outdated": self.comparison.outdated,
             "ok": self.has_passed(),
         })
     }

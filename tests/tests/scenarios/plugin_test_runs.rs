@@ -47,10 +47,13 @@ fn at(seconds: u64, content: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_timer_runs_as_time_passes_unless_lines_run_it() {
     let count = |seconds| at(seconds, "now get timer");
-    let runs = |count: u8| format!("reject blocked: {count}");
+    let runs = |count: u32| format!("reject blocked: {count}");
 
     let lines = [count(0), count(59), count(60), count(600), count(30)];
     assert_eq!(run_jobs("timer_s = 60", &lines).await, [1, 1, 2, 11, 11].map(runs));
+
+    let years = [count(0), count(100_000_000), count(200_000_000)];
+    assert_eq!(run_jobs("timer_s = 60", &years).await, [1, 2_002, 2_003].map(runs));
 
     let lines = [json!({ "timer": true }), count(600)];
     assert_eq!(run_jobs("timer_s = 60", &lines).await, ["done".to_owned(), runs(1)]);
@@ -140,7 +143,10 @@ async fn watching_builds_after_a_save_and_shows_what_has_changed() {
 
     let search_path = format!("{}:/usr/bin:/bin", path("node_modules").display());
     let author = GatewayBuilder::new(GATEWAY, "author").env("PATH", &search_path);
-    let watch = author.spawn_command(&["plugin", "test", "--watch", dir.path().to_str().unwrap()]);
+    let scratch = tempfile::tempdir().unwrap();
+    let author = author.env("TMPDIR", scratch.path().to_str().unwrap());
+    let mut watch =
+        author.spawn_command(&["plugin", "test", "--watch", dir.path().to_str().unwrap()]);
     watch.stdout_line(SOON, |line| line.contains("0 of 1 refused")).await;
 
     append(&path("events.jsonl"), "{\"content\":\"reject:no\"}\n");
@@ -160,6 +166,10 @@ async fn watching_builds_after_a_save_and_shows_what_has_changed() {
         })
         .await;
     watch.stdout_line(SOON, |line| line == "2 verdicts have changed").await;
+
+    watch.signal("INT");
+    assert_eq!(watch.exit(SOON).await.code(), Some(130));
+    assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

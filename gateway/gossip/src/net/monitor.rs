@@ -44,9 +44,6 @@ const SLEEP_S: u64 = 15;
 /// interfaces do not show that.
 const OFFLINE_AFTER: Duration = Duration::from_secs(10);
 
-/// The interface of the default route, and the addresses of this machine.
-type Routing = (Option<String>, BTreeSet<IpAddr>);
-
 /// Watches the interfaces, the clock, the iroh relay and all connections.
 pub struct NetworkMonitor {
     stack: Arc<StackHandle>,
@@ -143,7 +140,7 @@ impl NetworkMonitor {
                         self.changed("the machine slept, or its clock was set");
                     }
                     self.check_relay();
-                    self.report_online(&config, known.as_ref());
+                    self.report_online(&config);
                     if self.check() {
                         sleep(NEIGHBOR_DOWN_DELAY).await;
                     }
@@ -173,10 +170,11 @@ impl NetworkMonitor {
         }
     }
 
-    /// An iroh relay proves that the internet works. A gateway without any knows only its own interfaces.
-    fn report_online(&self, config: &EndpointConfig, routing: Option<&Routing>) {
+    /// An address proves nothing, because a cable may be pulled. An iroh relay does, or without any, a peer.
+    fn report_online(&self, config: &EndpointConfig) {
         let is_online = if config.iroh_relays == IrohRelays::Disabled {
-            routing.is_none_or(|(_, addresses)| !addresses.is_empty())
+            let now = Instant::now();
+            config.bind.ip().is_loopback() || self.activity.values().any(|own| !own.is_silent(now))
         } else {
             self.offline_since.is_none()
         };
@@ -263,7 +261,7 @@ impl NetworkMonitor {
 
 /// What decides how this machine reaches others. Interfaces without an address, such as those of containers,
 /// come and go without an effect.
-fn routing(state: netmon::State) -> Routing {
+fn routing(state: netmon::State) -> (Option<String>, BTreeSet<IpAddr>) {
     (state.default_route_interface, state.local_addresses.regular.into_iter().collect())
 }
 

@@ -5,15 +5,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::PeerId;
+use iroh::EndpointId;
+use nostr_gateway_pipeline::{LogEntry, PeerId};
 use nostr_gateway_protocol::private::MemberId;
 use tokio_util::sync::CancellationToken;
 
-use super::{member, state::PrivateTopic};
+use super::{endpoint, member, state::PrivateTopic};
 use crate::{net::stack::StackHandle, topics::registry::TopicRegistry};
 
 /// A sleep of the machine, or a short return of the network, counts as this much at most.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
+/// In a large topic, a member may be online without being a neighbor. So absent ones are called this often.
+const INTERVALS_PER_CALL: u64 = 5;
 
 /// How a member could reach this gateway at the moment.
 #[derive(Clone, Copy)]
@@ -21,7 +24,7 @@ struct Reach {
     is_banned: bool,
     /// See [`StackHandle::is_online`].
     is_online: bool,
-    /// Whether this gateway can read its mail. `None` unless both have a mailbox.
+    /// Whether mail passes between it and this gateway. `None` unless both have a mailbox.
     reads_mail: Option<bool>,
 }
 
@@ -41,21 +44,34 @@ pub async fn count_absences(
     token: CancellationToken,
 ) {
     let interval = interval.min(MAX_INTERVAL);
+    let own_topics = || {
+        let swarms = registry.all().into_iter();
+        swarms.filter_map(|swarm| {
+            let topic = swarm.state.private_topic().filter(|topic| topic.is_admin())?.clone();
+            Some((topic, Vec::from_iter(swarm.state.neighbors().iter().map(member))))
+        })
+    };
 
+    let mut intervals = 0_u64;
     while token.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
-        for swarm in registry.all() {
-            let Some(topic) = swarm.state.private_topic().filter(|topic| topic.is_admin()) else {
-                continue;
-            };
-
+        intervals += 1;
+        for (topic, neighbors) in own_topics() {
             // A neighbor counts as seen even if it has sent nothing.
-            let neighbors = Vec::from_iter(swarm.state.neighbors().iter().map(member));
             topic.mark_seen(neighbors.iter().copied());
 
             let mut absent = topic.others();
             absent.retain(|id| !neighbors.contains(id) && topic.can_hear(*id, &stack));
             topic.add_absence(absent, interval.as_secs());
+
+            if intervals.is_multiple_of(INTERVALS_PER_CALL) {
+                topic.call_absent.notify_one();
+            }
         }
+    }
+
+    // The counts of short runs must add up. If this fails, members only stay longer.
+    for (topic, _) in Vec::from_iter(own_topics()) {
+        drop(topic.save_details().await);
     }
 }
 
@@ -76,6 +92,40 @@ impl PrivateTopic {
         absences.retain(|id, _| members.contains(id));
         for member in absent {
             *absences.entry(member.to_string()).or_default() += seconds;
+        }
+    }
+
+    /// The members whose absence has begun.
+    pub(super) fn absent_members(&self) -> Vec<EndpointId> {
+        let mut members = self.others();
+        let details = self.keep.details();
+        members.retain(|member| details.absences.contains_key(&member.to_string()));
+        members.into_iter().filter_map(endpoint).collect()
+    }
+
+    /// A member may reach this gateway only through others. A new event of one of its authors shows that it is there.
+    pub(super) fn hear_from_authors(&self, entries: &[LogEntry]) {
+        if self.keep.details().absences.is_empty() {
+            return;
+        }
+
+        let own = entries.iter().filter(|entry| entry.topic.as_ref() == Some(self.name()));
+        let events = Vec::from_iter(own.map(|entry| &entry.event));
+        if events.is_empty() {
+            return;
+        }
+
+        let writers = self.keep.details().writers.clone();
+        let seen = self.keep.seen().clone();
+        for member in self.others() {
+            let Some(authors) = writers.get(&member.to_string()) else { continue };
+            let seen_at = seen.get(&member).copied().unwrap_or(0);
+            if events
+                .iter()
+                .any(|event| event.created_at > seen_at && authors.contains(&event.pubkey))
+            {
+                self.end_absence(member);
+            }
         }
     }
 

@@ -191,7 +191,16 @@ impl PrivateTopicActor {
                 () = private_topic.withdrawn.notified() => reconcile_again(parts),
                 () = private_topic.unsaved.notified() => save_at = Instant::now(),
                 () = sleep_until(save_at), if !is_saved => {}
-                entries = log.read() => writers.record(&entries),
+                entries = log.read() => {
+                    writers.record(&entries);
+                    private_topic.hear_from_authors(&entries);
+                }
+                () = private_topic.call_absent.notified() => {
+                    // Like an introduction, this handshake makes no neighbor of them.
+                    let absent = private_topic.absent_members();
+                    introductions.start(&absent);
+                    inbound.push(absent);
+                }
                 Ok(()) = callers.changed() => if Instant::now() >= call_at {
                     call_at = Instant::now() + CALL_BACK_INTERVAL;
                     inbound.push(callers.borrow().and_then(endpoint));

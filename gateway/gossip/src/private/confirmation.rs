@@ -137,6 +137,9 @@ impl PrivateTopic {
 
     /// Records what a member's mail says about its roster. Unlike a handshake, it confirms no restore.
     pub(super) fn record_contact(&self, Contact { member, at, epoch }: Contact) {
+        // Each new letter counts, also one from a member whose clock is behind.
+        self.end_absence(member);
+
         let seen_at = self.keep.seen().get(&member).copied().filter(|seen| *seen <= unix_now());
         let is_latest = seen_at.is_none_or(|seen_at| seen_at <= at);
         if is_latest {

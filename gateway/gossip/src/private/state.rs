@@ -65,6 +65,8 @@ pub struct PrivateTopic {
     pub tell_neighbors: Notify,
     /// Start handshakes with all members, because this gateway made a change.
     pub tell_members: Notify,
+    /// Start handshakes with the members that count as absent.
+    pub(super) call_absent: Notify,
 }
 
 /// A private topic, for `topic show`. Contains no secrets.
@@ -130,6 +132,7 @@ impl PrivateTopic {
             withdrawn: Notify::new(),
             tell_neighbors: Notify::new(),
             tell_members: Notify::new(),
+            call_absent: Notify::new(),
         })
     }
 
@@ -384,16 +387,11 @@ impl PrivateTopic {
         let epochs = self.epochs.load();
         let mut seen = self.keep.seen();
         seen.retain(|member, _| epochs.is_member(*member));
-        let mut returned = Vec::new();
-        for peer in peers {
-            // A letter that is read again is no new contact.
-            if epochs.is_member(peer) && seen.insert(peer, at) != Some(at) {
-                returned.push(peer);
-            }
-        }
+        let members = Vec::from_iter(peers.into_iter().filter(|peer| epochs.is_member(*peer)));
+        seen.extend(members.iter().map(|member| (*member, at)));
         drop(seen);
 
-        returned.into_iter().for_each(|member| self.end_absence(member));
+        members.into_iter().for_each(|member| self.end_absence(member));
         if !was_confirmed && self.is_confirmed() {
             self.changed.notify_one();
         }

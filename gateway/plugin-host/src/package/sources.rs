@@ -11,6 +11,10 @@ use super::folders::DATA;
 /// A folder with one of these files is a project, which `plugin build` can build.
 const PROJECT_FILES: [&str; 3] = ["Cargo.toml", "package.json", "requirements.txt"];
 const EXTENSIONS: [&str; 9] = ["rs", "js", "mjs", "cjs", "ts", "mts", "cts", "py", "wit"];
+/// Such a file is a source if a source names it, like a list of words.
+const INCLUDED_EXTENSIONS: [&str; 3] = ["json", "txt", "csv"];
+/// The endings of the names that are never built in, although a comment may have them.
+const NEVER_INCLUDED: [&str; 4] = ["schema.json", "lock.json", "tsconfig.json", "golden.txt"];
 /// What tools write, and what is not built into the component.
 const IGNORED: [&str; 6] = ["target", "node_modules", "venv", "typings", "host.d.ts", DATA];
 /// More than a project has. It bounds the search in a folder such as the home directory.
@@ -24,12 +28,25 @@ pub fn is_project(folder: &Path) -> bool {
 
 /// The source files in a plugin's folder.
 pub fn files(folder: &Path) -> Vec<PathBuf> {
-    let is_source = |file: &PathBuf| {
-        let has_extension = |extension: &&str| file.extension() == Some(extension.as_ref());
-        EXTENSIONS.iter().any(has_extension)
-            || PROJECT_FILES.iter().any(|name| file.ends_with(name))
-    };
-    files_below(folder).into_iter().filter(is_source).collect()
+    let has_extension =
+        |file: &Path, all: &[&str]| all.iter().any(|one| file.extension() == Some(one.as_ref()));
+    let (mut sources, mut others): (Vec<_>, Vec<_>) =
+        files_below(folder).into_iter().partition(|file| {
+            has_extension(file, &EXTENSIONS)
+                || PROJECT_FILES.iter().any(|name| file.ends_with(name))
+        });
+
+    let name = |file: &Path| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    others.retain(|file| {
+        has_extension(file, &INCLUDED_EXTENSIONS)
+            && NEVER_INCLUDED.iter().all(|ending| !name(file).ends_with(ending))
+    });
+    if !others.is_empty() {
+        let text =
+            String::from_iter(sources.iter().filter_map(|file| fs::read_to_string(file).ok()));
+        sources.extend(others.into_iter().filter(|file| text.contains(&name(file))));
+    }
+    sources
 }
 
 /// The files that a plugin reads at `/data`.
@@ -127,6 +144,20 @@ mod tests {
             let warning = stale_build(&folder.path().join("a.wasm"));
             assert_eq!(warning.is_some(), is_stale, "{edited} {age_s}");
         }
+    }
+
+    #[test]
+    fn a_list_is_a_source_only_if_a_source_names_it() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("a.js"), "import './words.json'; // config.schema.json")
+            .unwrap();
+        for name in ["words.json", "report.json", "config.schema.json"] {
+            write(folder.path(), name, 0);
+        }
+        assert_eq!(
+            files(folder.path()),
+            ["a.js", "words.json"].map(|name| folder.path().join(name))
+        );
     }
 
     #[test]

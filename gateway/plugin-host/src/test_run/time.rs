@@ -10,12 +10,12 @@ use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::clock;
 
 use super::{Answer, TestCase, TestQuery, TestRun};
-use crate::chain::entry::ChainEntry;
+use crate::chain::{background::ManualBackground, entry::ChainEntry};
 
-/// Runs of the timer between two lines. The rest of a longer gap is skipped, so that a file may span years.
-const MAX_TIMER_RUNS: u32 = 1_000;
-/// The same for the times at which jobs run. One that always hits the rate limit would be retried without end.
-const MAX_STOPS: u32 = 5_000;
+/// How often a test stops between its lines for the timer, and for jobs. After that, these run only at the times of
+/// the lines, so that a file may span years.
+const MAX_TIMER_STOPS: u32 = 2_000;
+const MAX_JOB_STOPS: u32 = 5_000;
 /// While events wait, time passes in steps of at most this many seconds. The store takes a leap for a sleep of the
 /// machine, in which they do not age.
 const MAX_STEP_S: u64 = 120;
@@ -30,6 +30,8 @@ pub struct Schedule {
     timer_s: Option<u64>,
     next_timer: u64,
     expiries: BTreeSet<u64>,
+    timer_stops: u32,
+    job_stops: u32,
 }
 
 impl Schedule {
@@ -43,6 +45,8 @@ impl Schedule {
             timer_s: timer_s.filter(|_| !has_timer_lines),
             next_timer: 0,
             expiries: BTreeSet::new(),
+            timer_stops: 0,
+            job_stops: 0,
         }
     }
 
@@ -64,11 +68,10 @@ impl TestRun {
             Some(span) => span,
             None => (until, until),
         };
-        let (mut stops, mut timer_runs, mut timer_failure) = (0, 0, None);
+        let mut timer_failure = None;
 
         loop {
-            stops += 1;
-            now = if stops < MAX_STOPS { self.next_stop(started_at, now, until) } else { until };
+            now = self.next_stop(started_at, now, until);
             clock::simulate(now);
             if let Some(background) = &self.background {
                 background.set_elapsed((now - started_at).min(MAX_ELAPSED_S));
@@ -84,9 +87,7 @@ impl TestRun {
                 if let Answer::Failed(why) = self.run_timer() {
                     timer_failure.get_or_insert(why);
                 }
-                timer_runs += 1;
-                let earliest = if timer_runs + 1 < MAX_TIMER_RUNS { now } else { until };
-                self.schedule.next_timer = now.saturating_add(interval).max(earliest);
+                self.schedule.next_timer = now.saturating_add(interval);
             }
             self.settle()?;
 
@@ -98,15 +99,22 @@ impl TestRun {
     }
 
     /// The next time after `now` at which something is due, or `until`.
-    fn next_stop(&self, started_at: u64, now: u64, until: u64) -> u64 {
-        let Schedule { timer_s, next_timer, expiries, .. } = &self.schedule;
-        let job = self.background.as_ref().and_then(|background| background.next_job());
+    fn next_stop(&mut self, started_at: u64, now: u64, until: u64) -> u64 {
+        let Schedule { timer_s, next_timer, expiries, timer_stops, job_stops, .. } =
+            &mut self.schedule;
+
+        let timer = timer_s.map(|_| *next_timer).filter(|_| *timer_stops < MAX_TIMER_STOPS);
+        let job = self.background.as_ref().and_then(ManualBackground::next_job);
         let job = job
-            .filter(|elapsed| *elapsed <= MAX_ELAPSED_S)
+            .filter(|_| *job_stops < MAX_JOB_STOPS)
             .map(|elapsed| started_at.saturating_add(elapsed).min(now.saturating_add(MAX_STEP_S)));
 
-        let due = [job, timer_s.map(|_| *next_timer), expiries.first().copied()];
-        let next = due.into_iter().flatten().min().unwrap_or(until);
-        next.max(now.saturating_add(1)).min(until)
+        let due = [timer, job, expiries.first().copied()].into_iter().flatten().min();
+        let next = due.unwrap_or(until).max(now.saturating_add(1)).min(until);
+        if next < until {
+            *timer_stops += u32::from(timer.is_some_and(|at| at <= next));
+            *job_stops += u32::from(job.is_some_and(|at| at <= next));
+        }
+        next
     }
 }

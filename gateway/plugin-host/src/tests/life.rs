@@ -316,6 +316,7 @@ fn the_recovery_of_a_topic_policy_is_logged() {
                 Ok(())
             },
             |_| "accept",
+            |_| crate::trace::Answer::Accept,
         );
         assert!(answer.is_some());
     });

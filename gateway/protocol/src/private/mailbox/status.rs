@@ -235,13 +235,18 @@ impl Mailbox {
         mail
     }
 
-    /// Whether this gateway would know if a member had written: one of its relays works, and what it has is applied.
+    /// Whether this gateway would know if a member were running: one of its own relays works, and what that has is
+    /// applied. A member writes nothing while all of its relays fail.
     pub fn knows_mail_of(&self, member: MemberId, now: u64) -> bool {
         let is_read = |own: &OwnRelay| own.read_at.is_some() && own.backoff.error.is_none();
 
+        let Some(pair) = self.pairs.get(&member) else { return false };
+        let mail = self.mail_without_events(member, pair, now);
+
         self.has_read(now)
+            && mail.failures.len() < mail.relays
             && self.present_relays().any(|(_, own)| is_read(own))
-            && self.pairs.get(&member).is_some_and(|pair| !pair.has_unapplied_head())
+            && !pair.has_unapplied_head()
     }
 
     /// This member's relays that cannot be read.

@@ -1,6 +1,6 @@
 //! The gateway of a test: a store in a temporary folder, the pipeline, and one plugin.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use tempfile::TempDir;
 use tokio::runtime::{self, Runtime};
@@ -28,17 +28,15 @@ use crate::{
     },
 };
 
-/// Runs a plugin on `cases`, which are not empty, in a store that has the events of `stored`.
+/// Runs a plugin on `cases`, which are not empty, in a store below `scratch` that has the events of `stored`.
 pub fn run(
+    scratch: &Path,
     package: &Package,
     mode: Mode,
     stored: &[TestCase],
     cases: &[TestCase],
 ) -> Result<TestResults, CommandFailure> {
-    // First, so that an interruption in this long step leaves no folder behind.
-    package.compile();
-
-    let dir = TempDir::with_prefix("nostr-gateway-plugin-test-")?;
+    let dir = TempDir::new_in(scratch)?;
     let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let config =
         StorageConfig { search: false, durability: Durability::Normal, ..StorageConfig::default() };

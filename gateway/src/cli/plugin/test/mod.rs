@@ -8,14 +8,19 @@ mod report;
 mod watch;
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use clap::Args;
+use tempfile::TempDir;
 
 use super::{CommandFailure, Failure, Outcome, Output, in_folder, read_package};
-use crate::plugins::{CompileCache, package::install::InstallError, test_run::Mode};
+use crate::{
+    cli::failure::INTERRUPTED,
+    plugins::{CompileCache, package::install::InstallError, test_run::Mode},
+    tasks,
+};
 use cases::read_cases;
 use golden::{Comparison, Golden};
 use report::{Report, Row};
@@ -62,10 +67,12 @@ struct TestFiles {
     usual_events: PathBuf,
     golden: PathBuf,
     is_golden_named: bool,
+    /// For the stores.
+    scratch: TempDir,
 }
 
 impl TestFiles {
-    fn of(args: &TestArgs) -> Self {
+    fn of(args: &TestArgs, scratch: TempDir) -> Self {
         let parent = args.path.parent().filter(|parent| *parent != Path::new(""));
         let folder = if args.path.is_dir() { &args.path } else { parent.unwrap_or(Path::new(".")) };
         let usual_events = in_folder(folder, EVENTS);
@@ -76,12 +83,16 @@ impl TestFiles {
             usual_events,
             golden: args.golden.clone().unwrap_or_else(|| in_folder(folder, GOLDEN)),
             is_golden_named: args.golden.is_some(),
+            scratch,
         }
     }
 }
 
 pub(super) fn test(args: &TestArgs, cache: &CompileCache) -> Outcome {
-    let paths = TestFiles::of(args);
+    let scratch = create_scratch()
+        .map_err(|error| Failure::other(format!("cannot create a temporary folder: {error}")))?;
+    let paths = TestFiles::of(args, scratch);
+
     if args.watch && !args.path.exists() {
         return Err(Failure::usage(format!("{}: there is nothing to watch", args.path.display())));
     }
@@ -92,6 +103,21 @@ pub(super) fn test(args: &TestArgs, cache: &CompileCache) -> Outcome {
     let report = run(args, &paths, cache).map_err(|CommandFailure(why)| Failure::other(why))?;
     args.output.print(report.json(), || report.text())?;
     if report.has_passed() { Ok(()) } else { Err(Failure::Reported(1)) }
+}
+
+/// Creates a temporary folder that is also removed when Ctrl-C ends the command.
+fn create_scratch() -> io::Result<TempDir> {
+    let scratch = TempDir::with_prefix("nostr-gateway-plugin-test-")?;
+    let path = scratch.path().to_owned();
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    tasks::thread("interrupt", move || {
+        if runtime.block_on(tokio::signal::ctrl_c()).is_ok() {
+            drop(fs::remove_dir_all(path));
+            std::process::exit(INTERRUPTED.into());
+        }
+    })?;
+    Ok(scratch)
 }
 
 fn run(args: &TestArgs, paths: &TestFiles, cache: &CompileCache) -> Result<Report, CommandFailure> {
@@ -110,7 +136,11 @@ fn run(args: &TestArgs, paths: &TestFiles, cache: &CompileCache) -> Result<Repor
     let golden = Golden::open(paths, args.update)?;
 
     let run_as = |mode| -> Result<_, CommandFailure> {
-        let rows = Row::all(&stored, &cases, gateway::run(&package, mode, &stored, &cases)?);
+        let rows = Row::all(
+            &stored,
+            &cases,
+            gateway::run(paths.scratch.path(), &package, mode, &stored, &cases)?,
+        );
         let comparison = golden.apply(&rows, &paths.events)?;
         Ok((rows, comparison))
     };

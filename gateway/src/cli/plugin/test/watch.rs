@@ -139,7 +139,7 @@ fn stamps(files: Vec<PathBuf>) -> Stamps {
     files.into_iter().map(stamp).collect()
 }
 
-/// Lists the rows that are new or have another verdict. They are matched by name, because an edit may move lines.
+/// Lists the rows that are new, gone or have another verdict. They are matched by name, because an edit may move lines.
 fn changes(previous: &[Row], present: &[Row]) -> String {
     let mut by_name: HashMap<&str, VecDeque<String>> = HashMap::new();
     for row in previous {
@@ -158,9 +158,10 @@ fn changes(previous: &[Row], present: &[Row]) -> String {
     }
 
     // An event of the store has a row only while the plugin decides about it.
-    for row in previous.iter().filter(|row| row.answer.is_none()) {
+    for row in previous {
         if let Some(before) = by_name.get_mut(&*row.name).and_then(VecDeque::pop_front) {
-            lines.push(format!("stored line {}  {}  {before} → stored\n", row.line, row.name));
+            let now = if row.answer.is_some() { "removed" } else { "stored" };
+            lines.push(format!("former line {}  {}  {before} → {now}\n", row.line, row.name));
         }
     }
 

@@ -3,6 +3,7 @@
 from _settings import read_setting
 from wit_world import exports
 from wit_world.exports.rotation import Decision, Decision_Keep, Decision_Rotate, Plan, Topic
+from wit_world.imports import log
 
 DAY = 86_400
 
@@ -22,5 +23,5 @@ class Rotation(exports.Rotation):
             return Decision_Keep()
 
         # What a policy logs is recorded as the reason of its decision.
-        print(f"the secret is at least {days} days old")
+        log.write(log.Level.INFO, f"the secret is at least {days} days old")
         return Decision_Rotate(Plan(grace=self.grace, exclude=[]))

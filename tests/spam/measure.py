@@ -3,7 +3,7 @@
 
 The data is Blake Jakopovic's spam_202302101016_testing.csv (MIT), from commit 6a5e8602 of
 github.com/blakejakopovic/nostr-spam-detection. Authors and times depend only on the row number. Either no
-author has a profile, or each has one that is dated a year back. `plugin test` gives the verdicts on arrival, without copies that are hidden later.
+author has a profile, or each has one that is dated a year back. `plugin test` gives the verdicts on arrival; copies that are hidden later are not counted.
 """
 
 import argparse

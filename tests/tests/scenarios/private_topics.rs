@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, Testnet, events, poll_until};
-use nostr_sdk::{Event, Keys};
+use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::{Value, json};
 
 use crate::{DHT_TESTNET, GATEWAY};
@@ -398,6 +398,56 @@ async fn a_plugin_rotates_and_the_members_follow() {
     a.log_line(SOON, |line| line.contains("a plugin rotated a topic's secret")).await;
 }
 
+/// Waits for the line of the audit file that names a member.
+async fn removal_by_plugin(admin: &Gateway, member: &Gateway) -> Value {
+    poll_until("the member is removed", Duration::from_secs(120), async || {
+        let audit = std::fs::read_to_string(admin.data_dir().join("audit.jsonl")).unwrap();
+        serde_json::from_str(audit.lines().find(|line| line.contains(&member.endpoint))?).ok()
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_contact_with_another_member_ends_an_absence() {
+    let mut a = builder("A", None).rotate_by_age(3_600).drop_unseen_after(1).start().await;
+    a.command(&["topic", "create", "den", "--private"]).await.assert_success();
+    let text = invite(&a, false).await;
+    let c = joined("C", None, &text).await;
+    let mut b = joined("B", None, &text).await;
+    b.wait_for_neighbors("den", 2, SOON).await;
+
+    b.interrupt().await;
+    let left_at = events::now();
+    poll_until("B is long absent", SOON, async || (events::now() > left_at + 15).then_some(()))
+        .await;
+
+    // B returns only while the admin is away.
+    a.interrupt().await;
+    let mut b = b.restart().await;
+    let written = notes(1, "from C");
+    publish(&c, &written).await;
+    becomes(&b, &written).await;
+    b.interrupt().await;
+
+    // C's first author arrives in the same introduction as its contacts.
+    let restarted_at = events::now();
+    let a = a.restart().await;
+    let author = written[0].pubkey.to_bech32().unwrap();
+    poll_until("C has introduced itself", SOON, async || {
+        a.command(&["topic", "members", "den", "--json"])
+            .await
+            .stdout
+            .contains(&author)
+            .then_some(())
+    })
+    .await;
+
+    a.command(&["plugin", "config", "rotate-by-age", "max_age=1"]).await.assert_success();
+    let removal = removal_by_plugin(&a, &b).await;
+    let absent_s = removal["details"]["removed"][0]["absent_s"].as_u64().unwrap();
+    assert!(absent_s <= removal["at"].as_u64().unwrap() - restarted_at + 1, "{removal}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_absence_of_the_admin_is_not_that_of_a_member() {
     let mut a = builder("A", None).rotate_by_age(2).drop_unseen_after(20).start().await;
@@ -418,11 +468,7 @@ async fn the_absence_of_the_admin_is_not_that_of_a_member() {
     // The first rotation after the start keeps B. It goes once this gateway has missed it for the whole time.
     let a = a.restart().await;
     let started_at = events::now();
-    let removal = poll_until("B is removed", Duration::from_secs(120), async || {
-        let audit = std::fs::read_to_string(a.data_dir().join("audit.jsonl")).unwrap();
-        serde_json::from_str::<Value>(audit.lines().find(|line| line.contains(&b.endpoint))?).ok()
-    })
-    .await;
+    let removal = removal_by_plugin(&a, &b).await;
     assert!(removal["at"].as_u64().unwrap() >= started_at + 10, "{removal}");
     assert!(removal["details"]["removed"][0]["absent_s"].as_u64().unwrap() > 20, "{removal}");
 }

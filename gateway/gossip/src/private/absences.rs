@@ -3,20 +3,25 @@
 //! A member's silence means nothing while this gateway is off, asleep or offline. So absence is not the difference of
 //! two times of day, but a sum of short intervals, in each of which this gateway could have heard from the member.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use iroh::EndpointId;
-use nostr_gateway_pipeline::{LogEntry, PeerId};
+use nostr_gateway_pipeline::PeerId;
 use nostr_gateway_protocol::private::MemberId;
+use nostr_gateway_sys::clock::unix_now;
 use tokio_util::sync::CancellationToken;
 
-use super::{endpoint, member, state::PrivateTopic};
+use super::{endpoint, member, persistence::Details, state::PrivateTopic};
 use crate::{net::stack::StackHandle, topics::registry::TopicRegistry};
 
 /// A sleep of the machine, or a short return of the network, counts as this much at most.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
-/// In a large topic, a member may be online without being a neighbor. So absent ones are called this often.
+/// A member may be online without being a neighbor. So absent ones are called this often, and neighbors are asked about
+/// them.
 const INTERVALS_PER_CALL: u64 = 5;
+
+/// By the endpoint id of a member, the time of the last contact in Unix seconds.
+pub(super) type Contacts = BTreeMap<String, u64>;
 
 /// How a member could reach this gateway at the moment.
 #[derive(Clone, Copy)]
@@ -87,9 +92,10 @@ impl PrivateTopic {
 
     fn add_absence(&self, absent: impl IntoIterator<Item = MemberId>, seconds: u64) {
         let members = Vec::from_iter(self.others().iter().map(MemberId::to_string));
-        let absences = &mut self.keep.details().absences;
+        let Details { absences, reported_contacts, .. } = &mut *self.keep.details();
 
         absences.retain(|id, _| members.contains(id));
+        reported_contacts.retain(|id, at| members.contains(id) && *at <= unix_now());
         for member in absent {
             *absences.entry(member.to_string()).or_default() += seconds;
         }
@@ -103,27 +109,32 @@ impl PrivateTopic {
         members.into_iter().filter_map(endpoint).collect()
     }
 
-    /// A member may reach this gateway only through others. A new event of one of its authors shows that it is there.
-    pub(super) fn hear_from_authors(&self, entries: &[LogEntry]) {
-        if self.keep.details().absences.is_empty() {
+    /// When this gateway was last in contact with each member, for its introduction. Empty during a pause.
+    pub(super) fn contacts(&self) -> Contacts {
+        if !self.is_confirmed() {
+            return Contacts::new();
+        }
+
+        let mut contacts = self.keep.seen().clone();
+        contacts.extend(self.neighbors.lock().iter().map(|neighbor| (*neighbor, unix_now())));
+        contacts.into_iter().map(|(member, at)| (member.to_string(), at)).collect()
+    }
+
+    /// A member may reach this gateway only through others. So a newer contact of another member ends its absence, too.
+    pub(super) fn take_contacts(&self, contacts: &Contacts) {
+        if !self.is_admin() {
             return;
         }
 
-        let own = entries.iter().filter(|entry| entry.topic.as_ref() == Some(self.name()));
-        let events = Vec::from_iter(own.map(|entry| &entry.event));
-        if events.is_empty() {
-            return;
-        }
-
-        let writers = self.keep.details().writers.clone();
-        let seen = self.keep.seen().clone();
         for member in self.others() {
-            let Some(authors) = writers.get(&member.to_string()) else { continue };
-            let seen_at = seen.get(&member).copied().unwrap_or(0);
-            if events
-                .iter()
-                .any(|event| event.created_at > seen_at && authors.contains(&event.pubkey))
-            {
+            let id = member.to_string();
+            let Some(at) = contacts.get(&id).map(|at| unix_now().min(*at)) else { continue };
+            let seen_at = self.keep.seen().get(&member).copied();
+
+            let mut details = self.keep.details();
+            if Some(at) > seen_at.max(details.reported_contacts.get(&id).copied()) {
+                details.reported_contacts.insert(id, at);
+                drop(details);
                 self.end_absence(member);
             }
         }

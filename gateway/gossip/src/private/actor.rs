@@ -126,6 +126,7 @@ impl PrivateTopicActor {
                 .refusals
                 .lock()
                 .set_has_neighbors(*neighbor_count.borrow_and_update() > 0);
+            *private_topic.neighbors.lock() = parts.state.neighbors().iter().map(member).collect();
             private_topic.report_progress();
             if swarms.validity != validity(private_topic) {
                 follow(private_topic, parts, &mut swarms).await;
@@ -191,15 +192,14 @@ impl PrivateTopicActor {
                 () = private_topic.withdrawn.notified() => reconcile_again(parts),
                 () = private_topic.unsaved.notified() => save_at = Instant::now(),
                 () = sleep_until(save_at), if !is_saved => {}
-                entries = log.read() => {
-                    writers.record(&entries);
-                    private_topic.hear_from_authors(&entries);
-                }
+                entries = log.read() => writers.record(&entries),
                 () = private_topic.call_absent.notified() => {
                     // Like an introduction, this handshake makes no neighbor of them.
                     let absent = private_topic.absent_members();
                     introductions.start(&absent);
-                    inbound.push(absent);
+                    if !absent.is_empty() {
+                        inbound.push(parts.state.neighbors().into_iter().chain(absent));
+                    }
                 }
                 Ok(()) = callers.changed() => if Instant::now() >= call_at {
                     call_at = Instant::now() + CALL_BACK_INTERVAL;

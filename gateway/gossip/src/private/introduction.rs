@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::{
     HandshakeError, PrivateTopic, Readers,
+    absences::Contacts,
     room::MAX_WRITERS,
     stream::{HANDSHAKE_TIMEOUT, binding, broken, write},
 };
@@ -30,6 +31,9 @@ struct Introduction {
     people: People,
     #[serde(flatten)]
     mail: mailbox::Introduction,
+    /// Empty from version 0.4.0 and earlier.
+    #[serde(default)]
+    contacts: Contacts,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -73,13 +77,14 @@ pub(super) async fn exchange(
         Some(mailbox) => mailbox.introduce(peer).await,
         None => (topic.people(), mailbox::Introduction::default()),
     };
-    let local = Introduction { people, mail };
+    let local = Introduction { people, mail, contacts: topic.contacts() };
     send.write_all(&serde_json::to_vec(&local).map_err(broken)?).await.map_err(broken)?;
     send.finish().map_err(broken)?;
     let bytes = receive.read_to_end(MAX_BYTES).await.map_err(broken)?;
     let remote: Introduction =
         serde_json::from_slice(&bytes).map_err(|_| HandshakeError::Malformed)?;
     topic.take_people(peer, remote.people);
+    topic.take_contacts(&remote.contacts);
     if let Some(mailbox) = &mailbox {
         mailbox.on_introduced(peer, &local.mail, &remote.mail);
     }

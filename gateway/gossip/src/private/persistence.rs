@@ -37,6 +37,8 @@ pub struct Details {
     pub disputes: BTreeMap<String, BTreeSet<String>>,
     /// For an admin: the seconds since each member's last contact in which it could have been heard.
     pub absences: BTreeMap<String, u64>,
+    /// For an admin: the latest contact with each member that another one has reported, in Unix seconds.
+    pub reported_contacts: BTreeMap<String, u64>,
     pub names: Names,
     /// The names for the holders of invites, by the public keys of these.
     pub invited: BTreeMap<String, String>,

@@ -48,6 +48,8 @@ pub struct PrivateTopic {
     tasks: Tasks,
     /// The members that have given their proof in this run.
     pub(super) met: parking_lot::Mutex<BTreeSet<MemberId>>,
+    /// As the topic's task has last seen them.
+    pub(super) neighbors: parking_lot::Mutex<Vec<MemberId>>,
     pub(super) refusals: parking_lot::Mutex<Refusals>,
     /// Set once the topic's tasks run.
     pub(super) mailbox: OnceLock<Weak<TopicMailbox>>,
@@ -65,7 +67,7 @@ pub struct PrivateTopic {
     pub tell_neighbors: Notify,
     /// Start handshakes with all members, because this gateway made a change.
     pub tell_members: Notify,
-    /// Start handshakes with the members that count as absent.
+    /// Start handshakes with the members that count as absent, and with those that may know of them.
     pub(super) call_absent: Notify,
 }
 
@@ -124,6 +126,7 @@ impl PrivateTopic {
             tasks,
             changed: Notify::new(),
             met: Default::default(),
+            neighbors: Default::default(),
             refusals: Default::default(),
             mailbox: OnceLock::new(),
             topics,

@@ -465,7 +465,7 @@ declare namespace Reply {
 	type ListedProblems = {
 		problems: Array<Problem>;
 	};
-	type LogAction = "failed" | "hide" | "hold" | "narrow-query" | "output" | "reject" | "reject-query" | "release" | "route" | "shadow-reject";
+	type LogAction = "failed" | "hide" | "hold" | "keep" | "narrow-query" | "output" | "reject" | "reject-query" | "reject-visit" | "release" | "rotate" | "route" | "shadow-reject";
 	type LogEntry = {
 		action: LogAction;
 		at: number;

@@ -409,11 +409,12 @@ async fn removal_by_plugin(admin: &Gateway, member: &Gateway) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_contact_with_another_member_ends_an_absence() {
-    let mut a = builder("A", None).rotate_by_age(3_600).drop_unseen_after(1).start().await;
+    let dht = Testnet::on_loopback(DHT_TESTNET).await;
+    let mut a = builder("A", Some(&dht)).rotate_by_age(3_600).drop_unseen_after(1).start().await;
     a.command(&["topic", "create", "den", "--private"]).await.assert_success();
     let text = invite(&a, false).await;
-    let c = joined("C", None, &text).await;
-    let mut b = joined("B", None, &text).await;
+    let c = joined("C", Some(&dht), &text).await;
+    let mut b = joined("B", Some(&dht), &text).await;
     b.wait_for_neighbors("den", 2, SOON).await;
 
     b.interrupt().await;

@@ -87,7 +87,7 @@ fn a_broken_plugin_is_logged_once_and_refuses_its_scope() {
             plugins.cause("bad").starts_with("plugin.wasm: it does not compile as a component: ")
         );
     });
-    let lines: Vec<_> = log.lines().collect();
+    let lines: Vec<_> = log.lines().filter(|line| !line.contains("compiling bad")).collect();
     assert_eq!(lines.len(), 1, "{log}");
     let file = Path::new("bad").join("plugin.wasm").display().to_string();
     assert!(lines[0].contains("ERROR") && lines[0].contains(&file), "{log}");

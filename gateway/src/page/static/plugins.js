@@ -40,7 +40,11 @@ const GRANTS = {
 	"private-data": "get private and local data",
 };
 /** @type {Strings} */
-const ACTIONS = { "reject-query": "reject a query", "narrow-query": "narrow a query", "reject-visit": "reject a visit" };
+const ACTIONS = {
+	"reject-query": "reject a query",
+	"narrow-query": "narrow a query",
+	"reject-visit": "reject a visit",
+};
 const MAX_LOG_ENTRIES = 200;
 
 /** @type {(counts: Record<string, number>) => string} */

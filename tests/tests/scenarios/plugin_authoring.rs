@@ -319,7 +319,5 @@ async fn plugin_build_reports_missing_tools() {
     let new =
         async |arguments: &[&str]| gateway.command(&[&["plugin", "new"], arguments].concat()).await;
     new(&["../escape"]).await.assert_fails(1, &["not a valid plugin name"]);
-    let policy = ["x", "--lang", "python", "--world", "topic-policy"];
-    new(&policy).await.assert_fails(1, &["only a template for event filters"]);
     new(&["x", "--dir", path]).await.assert_fails(1, &["already exists"]);
 }

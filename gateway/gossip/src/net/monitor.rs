@@ -112,6 +112,8 @@ impl NetworkMonitor {
 
     /// Runs until shutdown. An endpoint on loopback does not depend on the interfaces.
     pub async fn run(mut self, config: EndpointConfig, token: CancellationToken) {
+        self.stack.set_has_iroh_relays(config.iroh_relays != IrohRelays::Disabled);
+
         let monitor = if config.bind.ip().is_loopback() {
             None
         } else {

@@ -18,6 +18,7 @@ pub struct StackHandle {
     network_changes: watch::Sender<()>,
     ticks: watch::Sender<()>,
     is_online: AtomicBool,
+    has_iroh_relays: AtomicBool,
 }
 
 impl StackHandle {
@@ -27,8 +28,16 @@ impl StackHandle {
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
         let gossip = GossipIo::new(endpoint.clone(), connection_tracker.clone(), metrics);
-        let (network_changes, ticks, is_online) = Default::default();
-        Arc::new(Self { endpoint, gossip, connection_tracker, network_changes, ticks, is_online })
+        let (network_changes, ticks, is_online, has_iroh_relays) = Default::default();
+        Arc::new(Self {
+            endpoint,
+            gossip,
+            connection_tracker,
+            network_changes,
+            ticks,
+            is_online,
+            has_iroh_relays,
+        })
     }
 
     pub const fn connection_tracker(&self) -> &ConnectionTracker {
@@ -52,6 +61,15 @@ impl StackHandle {
 
     pub fn set_online(&self, is_online: bool) {
         self.is_online.store(is_online, Ordering::Relaxed);
+    }
+
+    /// With iroh relays, this gateway reaches peers to which it has no direct path.
+    pub fn has_iroh_relays(&self) -> bool {
+        self.has_iroh_relays.load(Ordering::Relaxed)
+    }
+
+    pub fn set_has_iroh_relays(&self, has_iroh_relays: bool) {
+        self.has_iroh_relays.store(has_iroh_relays, Ordering::Relaxed);
     }
 
     pub fn tick(&self) {

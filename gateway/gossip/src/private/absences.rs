@@ -29,6 +29,8 @@ struct Reach {
     is_banned: bool,
     /// See [`StackHandle::is_online`].
     is_online: bool,
+    /// It may be unreachable from here, and in contact with a neighbor that does not report its contacts.
+    may_be_unreported: bool,
     /// Whether mail passes between it and this gateway. `None` unless both have a mailbox.
     reads_mail: Option<bool>,
 }
@@ -36,7 +38,7 @@ struct Reach {
 impl Reach {
     /// Two members with mailboxes may never be online together, so only the mail shows that one is absent.
     fn is_open(self) -> bool {
-        !self.is_banned && self.reads_mail.unwrap_or(self.is_online)
+        !self.is_banned && self.reads_mail.unwrap_or(self.is_online && !self.may_be_unreported)
     }
 }
 
@@ -85,9 +87,16 @@ impl PrivateTopic {
         let reach = Reach {
             is_banned: stack.connection_tracker().blocked.is_banned(PeerId(member.0)),
             is_online: stack.is_online(),
+            may_be_unreported: !stack.has_iroh_relays() && self.has_neighbor_without_reports(),
             reads_mail: self.mailbox().and_then(|mailbox| mailbox.reads_mail_of(member)),
         };
         reach.is_open()
+    }
+
+    fn has_neighbor_without_reports(&self) -> bool {
+        let neighbors = self.neighbors.lock().clone();
+        let without_reports = self.without_contact_reports.lock();
+        neighbors.iter().any(|neighbor| without_reports.contains(neighbor))
     }
 
     fn add_absence(&self, absent: impl IntoIterator<Item = MemberId>, seconds: u64) {
@@ -121,7 +130,12 @@ impl PrivateTopic {
     }
 
     /// A member may reach this gateway only through others. So a newer contact of another member ends its absence, too.
-    pub(super) fn take_contacts(&self, contacts: &Contacts) {
+    pub(super) fn take_contacts(&self, peer: MemberId, contacts: Option<Contacts>) {
+        let Some(contacts) = contacts else {
+            self.without_contact_reports.lock().insert(peer);
+            return;
+        };
+        self.without_contact_reports.lock().remove(&peer);
         if !self.is_admin() {
             return;
         }
@@ -155,17 +169,23 @@ mod tests {
 
     #[test]
     fn silence_counts_only_while_the_member_could_be_heard() {
-        for (is_banned, is_online, reads_mail, counts) in [
-            (false, true, None, true),
-            (false, false, None, false),
-            (false, true, Some(true), true),
-            (false, false, Some(true), true),
-            (false, true, Some(false), false),
-            (true, true, None, false),
-            (true, true, Some(true), false),
+        for (is_banned, is_online, may_be_unreported, reads_mail, counts) in [
+            (false, true, false, None, true),
+            (false, false, false, None, false),
+            (false, true, true, None, false),
+            (false, true, false, Some(true), true),
+            (false, false, false, Some(true), true),
+            (false, true, true, Some(true), true),
+            (false, true, false, Some(false), false),
+            (true, true, false, None, false),
+            (true, true, false, Some(true), false),
         ] {
-            let reach = Reach { is_banned, is_online, reads_mail };
-            assert_eq!(reach.is_open(), counts, "{is_banned} {is_online} {reads_mail:?}");
+            let reach = Reach { is_banned, is_online, may_be_unreported, reads_mail };
+            assert_eq!(
+                reach.is_open(),
+                counts,
+                "{is_banned} {is_online} {may_be_unreported} {reads_mail:?}"
+            );
         }
     }
 }

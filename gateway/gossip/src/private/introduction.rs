@@ -31,9 +31,9 @@ struct Introduction {
     people: People,
     #[serde(flatten)]
     mail: mailbox::Introduction,
-    /// Empty from version 0.4.0 and earlier.
+    /// `None` from version 0.4.0 and earlier.
     #[serde(default)]
-    contacts: Contacts,
+    contacts: Option<Contacts>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -77,14 +77,14 @@ pub(super) async fn exchange(
         Some(mailbox) => mailbox.introduce(peer).await,
         None => (topic.people(), mailbox::Introduction::default()),
     };
-    let local = Introduction { people, mail, contacts: topic.contacts() };
+    let local = Introduction { people, mail, contacts: Some(topic.contacts()) };
     send.write_all(&serde_json::to_vec(&local).map_err(broken)?).await.map_err(broken)?;
     send.finish().map_err(broken)?;
     let bytes = receive.read_to_end(MAX_BYTES).await.map_err(broken)?;
     let remote: Introduction =
         serde_json::from_slice(&bytes).map_err(|_| HandshakeError::Malformed)?;
     topic.take_people(peer, remote.people);
-    topic.take_contacts(&remote.contacts);
+    topic.take_contacts(peer, remote.contacts);
     if let Some(mailbox) = &mailbox {
         mailbox.on_introduced(peer, &local.mail, &remote.mail);
     }

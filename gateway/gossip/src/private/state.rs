@@ -50,6 +50,8 @@ pub struct PrivateTopic {
     pub(super) met: parking_lot::Mutex<BTreeSet<MemberId>>,
     /// As the topic's task has last seen them.
     pub(super) neighbors: parking_lot::Mutex<Vec<MemberId>>,
+    /// The members whose version does not report its contacts.
+    pub(super) without_contact_reports: parking_lot::Mutex<BTreeSet<MemberId>>,
     pub(super) refusals: parking_lot::Mutex<Refusals>,
     /// Set once the topic's tasks run.
     pub(super) mailbox: OnceLock<Weak<TopicMailbox>>,
@@ -127,6 +129,7 @@ impl PrivateTopic {
             changed: Notify::new(),
             met: Default::default(),
             neighbors: Default::default(),
+            without_contact_reports: Default::default(),
             refusals: Default::default(),
             mailbox: OnceLock::new(),
             topics,

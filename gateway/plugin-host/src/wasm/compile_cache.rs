@@ -41,7 +41,7 @@ const MAX_FILE_BYTES: u64 = 512 << 20;
 /// A draft of this age is left from a process that was killed.
 const MAX_DRAFT_AGE: Duration = Duration::from_secs(3_600);
 
-/// The folders in which machine code is looked up, in their order. New code is saved in the first one. The default has
+/// The cache folders, in search order. New machine code goes to the first one. The default has
 /// none, and compiles each time.
 #[derive(Clone, Default)]
 pub struct CompileCache {

@@ -87,7 +87,9 @@ fn a_broken_plugin_is_logged_once_and_refuses_its_scope() {
             plugins.cause("bad").starts_with("plugin.wasm: it does not compile as a component: ")
         );
     });
-    let mut lines: Vec<_> = log.lines().collect();
+
+    // Another test may have compiled the good plugin already.
+    let mut lines = Vec::from_iter(log.lines().filter(|line| !line.contains("compiling good")));
     assert!(lines.remove(0).contains("compiling bad"), "{log}");
     assert_eq!(lines.len(), 1, "{log}");
     let file = Path::new("bad").join("plugin.wasm").display().to_string();

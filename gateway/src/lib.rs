@@ -37,6 +37,7 @@ pub mod private_dht;
 pub mod problems;
 #[cfg(test)]
 mod reference;
+mod replicas;
 pub mod ways;
 
 pub use nostr_gateway_gossip as gossip;

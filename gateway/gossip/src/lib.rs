@@ -48,6 +48,7 @@ mod private;
 mod probe;
 mod problems;
 mod query;
+mod replicas;
 #[cfg(test)]
 mod simulator;
 mod start;
@@ -82,6 +83,7 @@ pub use private::{
     keep_left_topics, saved_members,
 };
 pub use query::FollowCoverage;
+pub use replicas::ReplicaServices;
 pub use start::StartGossip;
 pub use sync::SyncProgress;
 pub use topics::{

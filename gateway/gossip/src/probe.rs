@@ -44,7 +44,8 @@ impl Gossip {
         let launcher = &self.membership.launcher;
         let connection = launcher.connections.connect(peer).await.ok()?;
         let fetch = wire::Request { topic: topic.wire_name().clone(), ids: ids.to_vec() };
-        let fetch = wire::encode_request(&fetch, Some(launcher.max_event_bytes));
+        let fetch =
+            wire::encode_request(&fetch, Some(launcher.sync_context.max_event_bytes(topic.name())));
         let response = request::send_request(topic, &connection, &fetch).await.ok()?;
         let mut items = pin!(request::read_response(
             response,
@@ -56,7 +57,7 @@ impl Gossip {
         loop {
             match items.next().await?.ok()? {
                 ResponseItem::End(end) => return (!end.cut || !found.is_empty()).then_some(found),
-                ResponseItem::Event(event) => found.insert(event.id),
+                ResponseItem::Event(delivered) => found.insert(delivered.event.id),
                 // It is too large to read, so only a request for one event shows which it is.
                 ResponseItem::Skipped(_) => ids.len() == 1 && found.insert(ids[0]),
             };

@@ -10,6 +10,7 @@ use nostr_gateway_protocol::TopicName;
 use crate::{
     Gossip, TopicPhase,
     private::{Pause, PrivateTopic},
+    replicas,
 };
 
 impl ProblemSource for Gossip {
@@ -47,6 +48,7 @@ impl ProblemSource for Gossip {
             problems.extend(not_accepted(topic));
         }
         problems.extend(self.mailboxes().iter().filter_map(|mailbox| mailbox.problem()));
+        problems.extend(replicas::problems(&self.membership.launcher.sync_context));
         known(problems)
     }
 }

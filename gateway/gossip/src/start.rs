@@ -13,7 +13,7 @@ use nostr_gateway_sys::tasks::Tasks;
 use zeroize::Zeroizing;
 
 use crate::{
-    Gossip, GossipError, Membership, VisitRules,
+    Gossip, GossipError, Membership, ReplicaServices, VisitRules,
     accept::{ALPNS, Servers},
     broadcast::publisher::LogPublisher,
     config::{DiscoveryConfig, EndpointConfig, SyncConfig},
@@ -39,6 +39,8 @@ use crate::{
 /// How much longer a fetched event may be than `limits.max_event_bytes`: a peer's JSON may have fields that
 /// our canonical form drops.
 const MAX_EXTRA_BYTES: usize = 1_024;
+/// The same for a replica's copy, whose field names all topics of the event.
+const MAX_COPY_EXTRA_BYTES: usize = 64 * 1_024;
 
 /// Configuration and services for [`Gossip::start`].
 pub struct StartGossip<'a> {
@@ -68,6 +70,8 @@ pub struct StartGossip<'a> {
     pub reader: Arc<dyn EventReader>,
     /// Without it, neighbors are neither asked for events nor answered.
     pub queries: Option<Arc<dyn QueryStore>>,
+    /// Without them, no topic is one of replicas.
+    pub replicas: Option<ReplicaServices>,
     /// Decides when private topics rotate their secret, and the time between two decisions.
     pub rotation: Option<(Arc<dyn RotationPolicy>, Duration)>,
     pub metrics: Arc<Metrics>,
@@ -112,6 +116,8 @@ impl Gossip {
             connections: connections.clone(),
             trust: trust.clone(),
             max_event_bytes,
+            max_copy_bytes: start.limits.for_owners().max_event_bytes + MAX_COPY_EXTRA_BYTES,
+            replicas: start.replicas,
             max_future_s: start.limits.max_future_s,
             max_past_s: start.limits.max_past_s,
             interval: Duration::from_secs(start.sync.interval_s),

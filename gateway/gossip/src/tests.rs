@@ -511,6 +511,7 @@ impl Gateway {
             limits: &limits,
             ingest: ingest.clone(),
             reader: log.clone(),
+            replicas: None,
             rotation: None,
             metrics: metrics.clone(),
             tasks: &Tasks::new(),

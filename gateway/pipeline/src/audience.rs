@@ -6,12 +6,14 @@
 //! [`Viewer::may_read`]: super::Viewer::may_read
 
 use nostr_gateway_protocol::{Event, PublicKey, TopicName, kinds};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{Seq, hiding::Hidden, sending::KeptBack};
+use crate::{Seq, hiding::Hidden, replicas, sending::KeptBack};
 
-/// Who an event is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Who an event is for. Replicas send each other the names of the variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Audience {
     /// The parties of a direct message, or of the events that a request deletes.
     Parties,
@@ -25,7 +27,8 @@ pub enum Audience {
 }
 
 /// Why an event stays local.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum LocalReason {
     Personal,
     Localhost,
@@ -165,6 +168,7 @@ impl Audience {
     /// Why the event may not go this way, or `None`. For a topic, it must also be in that topic.
     pub fn barred_from(self, way: WayOut, event: &Event, now: u64) -> Option<&'static str> {
         let by_audience = match (self, way) {
+            (_, WayOut::Replicas) if replicas::is_copied(event, self) => None,
             (Self::Public, _)
             | (Self::Local(LocalReason::Mirrored), WayOut::Relay)
             | (Self::Private | Self::Parties, WayOut::PrivateTopic | WayOut::Replicas) => None,

@@ -15,6 +15,8 @@ use nostr_gateway_sys::{clock::unix_now, files, tasks, terminal};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::PeerId;
+
 /// The file's name in the data directory.
 pub const FILE_NAME: &str = "audit.jsonl";
 
@@ -33,6 +35,8 @@ pub enum Actor {
     Schedule,
     /// A rotation policy.
     Plugin,
+    /// The operator, at another replica.
+    Replica(PeerId),
 }
 
 impl Actor {
@@ -44,6 +48,7 @@ impl Actor {
             Self::File => "file",
             Self::Schedule => "schedule",
             Self::Plugin => "plugin",
+            Self::Replica(_) => "replica",
         }
     }
 }
@@ -116,6 +121,8 @@ struct Line<'e> {
     actor: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     admin: Option<PublicKey>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replica: Option<String>,
     action: &'static str,
     details: &'e Value,
     result: Ending,
@@ -136,8 +143,9 @@ impl AuditEntry {
     fn write(&mut self, result: Ending) {
         let Some(audit) = self.audit.take() else { return };
         let admin = if let Actor::Admin(key) = self.actor { Some(key) } else { None };
+        let replica = if let Actor::Replica(id) = self.actor { Some(id.to_string()) } else { None };
         let (actor, action, details) = (self.actor.name(), self.action, &self.details);
-        let line = Line { at: unix_now(), actor, admin, action, details, result };
+        let line = Line { at: unix_now(), actor, admin, replica, action, details, result };
         // These types always serialize.
         let line = serde_json::to_string(&line).unwrap_or_default();
         let line = terminal::escape(&line);

@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, broadcast};
 
 use super::{
-    Budgets, EphemeralEvent, EventWriter, Moderation, Outcome, Policy, Remark, Routing, Target,
+    Budgets, EphemeralEvent, EventWriter, Moderation, Outcome, Policy, PrivateTopics, Remark,
+    Routing, Target,
     answer::Answer,
     budget::{Account, Admission, Pool},
     event_metrics::{self, Arrival},
@@ -111,6 +112,10 @@ impl Ingest {
     /// See [`EventWriter::record_confirmed`].
     pub fn record_confirmed(&self, topic: &TopicName, seq: crate::Seq, since: u64) {
         self.writer.record_confirmed(topic.clone(), seq, since);
+    }
+
+    pub fn private_topics(&self) -> &PrivateTopics {
+        &self.routing.private
     }
 
     pub const fn budgets(&self) -> &Budgets {

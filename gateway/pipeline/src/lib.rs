@@ -74,6 +74,7 @@ mod recent_ephemeral;
 pub mod refetch;
 pub mod refusals;
 mod remark;
+pub mod replicas;
 mod reply;
 pub mod retry;
 pub mod review;

@@ -55,7 +55,7 @@ impl RuleList {
         }
     }
 
-    fn named(name: &str) -> Option<Self> {
+    pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|list| list.name() == name)
     }
 }
@@ -215,6 +215,14 @@ impl Moderation {
     /// Why the event is refused whatever its origin, or `None`. Requests to vanish are accepted even from
     /// banned authors, because they remove more from the store than they add (NIP-62).
     pub fn refusal(&self, event: &Event) -> Option<Reason> {
+        // Only a worker knows whether a request deletes a stored event, which no list of kinds stops.
+        let is_exempt_kind = kinds::is_request(event.kind);
+        self.ban_of(event)
+            .or_else(|| if is_exempt_kind { None } else { self.refusal_of_kind(event) })
+    }
+
+    /// Like [`Self::refusal`], without the lists of kinds. These remove nothing that the relay has stored.
+    pub(crate) fn ban_of(&self, event: &Event) -> Option<Reason> {
         let rules = self.rules.load();
         if rules.banned_events.contains_key(&event.id) {
             return Some(Reason::blocked("this event is banned"));
@@ -226,12 +234,7 @@ impl Moderation {
             return Some(Reason::blocked("the author is banned"));
         }
 
-        if self.bans_original_of(event) {
-            return Some(Reason::blocked("this is a repost of a banned event"));
-        }
-
-        // Only a worker knows whether a request deletes a stored event, which no list of kinds stops.
-        if event.kind == kinds::DELETION { None } else { self.refusal_of_kind(event) }
+        self.bans_original_of(event).then(|| Reason::blocked("this is a repost of a banned event"))
     }
 
     /// Why the lists of kinds refuse the event, or `None`.

@@ -37,6 +37,8 @@ impl fmt::Debug for PeerId {
 /// Prefixes of the log names of swarms and of upstream relays.
 const SWARM: &str = "topic/";
 const UPSTREAM: &str = "upstream/";
+/// Precedes the log name that an event has at the replica which first stored it.
+const COPY: &str = "replica/";
 
 /// The log names of clients and of imports.
 const CLIENT: &str = "client";
@@ -165,7 +167,8 @@ impl Origin {
         }
     }
 
-    /// Parses a log name. The log does not record which client or peer it was.
+    /// Parses a log name. The log does not record which client or peer it was. A replica's copy has the origin
+    /// that it had there.
     pub fn of_log_name(name: &str) -> Self {
         match LoggedOrigin::parse(name) {
             LoggedOrigin::Swarm { topic } => match TopicName::new(topic) {
@@ -208,6 +211,7 @@ enum LoggedOrigin<'n> {
 
 impl<'n> LoggedOrigin<'n> {
     fn parse(name: &'n str) -> Self {
+        let name = name.strip_prefix(COPY).unwrap_or(name);
         if let Some(topic) = name.strip_prefix(SWARM) {
             return Self::Swarm { topic };
         }
@@ -240,19 +244,29 @@ pub fn is_from_relay(log_name: &str, stream: &str, url: &str) -> bool {
     }
 }
 
-/// Whether a log name stands for the swarm of any topic.
+/// The log name of a replica's copy of an event with this origin.
+pub fn copy_name(origin: &Origin) -> String {
+    format!("{COPY}{}", origin.log_name())
+}
+
+/// Whether a log name stands for the copy of another replica.
+pub fn is_from_replica(log_name: &str) -> bool {
+    log_name.starts_with(COPY)
+}
+
+/// Whether a log name stands for the swarm of any topic, also one of replicas.
 pub fn is_from_swarm(log_name: &str) -> bool {
-    matches!(LoggedOrigin::parse(log_name), LoggedOrigin::Swarm { .. })
+    is_from_replica(log_name) || matches!(LoggedOrigin::parse(log_name), LoggedOrigin::Swarm { .. })
 }
 
 /// Whether a log name stands for a peer or another relay.
 pub fn is_fetched(log_name: &str) -> bool {
-    matches!(LoggedOrigin::parse(log_name), LoggedOrigin::Swarm { .. } | LoggedOrigin::Relay { .. })
+    is_from_swarm(log_name) || matches!(LoggedOrigin::parse(log_name), LoggedOrigin::Relay { .. })
 }
 
-/// Whether a log name stands for a client of this relay.
+/// Whether a log name stands for a client of this gateway.
 pub fn is_from_client(log_name: &str) -> bool {
-    LoggedOrigin::parse(log_name) == LoggedOrigin::Client
+    !is_from_replica(log_name) && LoggedOrigin::parse(log_name) == LoggedOrigin::Client
 }
 
 /// The log name of all events that a topic's swarm delivered.
@@ -288,6 +302,7 @@ mod tests {
         let name = origin.log_name();
         assert!(is_from_relay(&name, "s", "wss://a/x"));
         assert!(is_from_relay(&name, "t", "wss://a/x"), "through any stream");
+        assert!(is_from_relay(&copy_name(&origin), "s", "wss://a/x"), "through any replica");
         assert!(!is_from_relay(&name, "s", "wss://a"));
         assert!(is_from_relay("upstream/s", "s", "wss://a"), "the older format");
         assert!(!is_from_relay("upstream/t", "s", "wss://a"));
@@ -297,7 +312,7 @@ mod tests {
     #[test]
     fn only_the_log_name_client_stands_for_a_client() {
         assert!(is_from_client("client"));
-        for name in ["import", "topic/client", "upstream/client", "clients", ""] {
+        for name in ["import", "topic/client", "upstream/client", "replica/client", "clients", ""] {
             assert!(!is_from_client(name), "{name}");
         }
     }

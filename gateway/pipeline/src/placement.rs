@@ -6,6 +6,7 @@
 //! widens its present audience only as far as this way in has the authority.
 
 mod answers;
+mod copies;
 mod deferral;
 mod following;
 mod mail;
@@ -22,6 +23,7 @@ use super::{
     Viewer,
 };
 
+pub(crate) use copies::refusal as refusal_of_copy;
 pub use deferral::{Awaited, DeferredSharing};
 pub(crate) use rooms::redirect;
 
@@ -133,6 +135,9 @@ pub(super) fn place(
     if event.kind == kinds::MAIL {
         return mail::place(way);
     }
+    if let Some(copy) = way.target.copy() {
+        return Ok(copies::place(event, way, copy, related, &routing.private));
+    }
 
     let placing = Placing { event, way, related, plugins, routing };
     placing.check_intrusion()?;
@@ -238,6 +243,7 @@ impl Placing<'_> {
             | Target::Shared(_)
             | Target::Released { .. }
             | Target::Successor(_)
+            | Target::Copied(_)
             | Target::Approved(_) => return None,
         };
         if let Some(reason) = self.routing.local_reason(self.event) {

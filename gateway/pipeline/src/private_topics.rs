@@ -149,6 +149,13 @@ impl PrivateTopics {
         self.has(name, |topic| topic.is_for_replicas)
     }
 
+    /// The topics whose members serve one relay.
+    pub fn replica_topics(&self) -> Vec<TopicName> {
+        let list = self.list();
+        let marked = list.iter().filter(|(_, topic)| topic.is_for_replicas);
+        marked.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Whether any topic is closed to some clients.
     pub(super) fn has_closed_topic(&self) -> bool {
         self.list().values().any(|topic| !topic.is_for_replicas)

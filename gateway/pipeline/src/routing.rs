@@ -49,6 +49,16 @@ impl Routing {
     /// The topics for an event published on `/`. Events that may not enter public topics go only to private
     /// topics named by the rules.
     pub fn route(&self, event: &Event, now: u64) -> Vec<TopicName> {
+        self.without_replicas(self.chosen(event, now))
+    }
+
+    /// Replicas get every event anyway. So a rule that names their topic neither makes an event private, nor shares it.
+    fn without_replicas(&self, mut topics: Vec<TopicName>) -> Vec<TopicName> {
+        topics.retain(|topic| !self.private.is_for_replicas(topic));
+        topics
+    }
+
+    fn chosen(&self, event: &Event, now: u64) -> Vec<TopicName> {
         let routes = self.routes.load();
         let by_rule =
             routes.rules.iter().filter(|(filter, _)| filter.selects(event)).flat_map(|(_, to)| to);
@@ -82,8 +92,11 @@ impl Routing {
     /// Whether the event is for its author alone. A route that lists its kind overrides this.
     pub fn is_personal(&self, event: &Event) -> bool {
         kinds::personal_kind(event).is_some_and(|kind| {
-            !self.routes.load().rules.iter().any(|(filter, _)| {
+            !self.routes.load().rules.iter().any(|(filter, to)| {
+                let is_only_for_replicas =
+                    !to.is_empty() && to.iter().all(|topic| self.private.is_for_replicas(topic));
                 filter.kinds.as_ref().is_some_and(|listed| listed.contains(&kind))
+                    && !is_only_for_replicas
                     && (event.kind == kinds::DELETION || filter.selects(event))
             })
         })
@@ -91,12 +104,12 @@ impl Routing {
 
     /// Whether an ordinary note goes to any topic.
     pub fn has_default(&self) -> bool {
-        !self.routes.load().default.is_empty()
+        self.routes.load().default.iter().any(|topic| !self.private.is_for_replicas(topic))
     }
 
     /// The topics that an ordinary note goes to.
     pub fn defaults(&self) -> Vec<TopicName> {
-        self.routes.load().default.clone()
+        self.without_replicas(self.routes.load().default.clone())
     }
 
     /// The public topics that an ordinary note goes to.
@@ -144,5 +157,22 @@ mod tests {
         routing.private.insert(&name("diary"));
         assert!(routing.change(to("diary")));
         assert_eq!(routing.route(&note, 1), [name("diary")]);
+    }
+
+    #[test]
+    fn a_rule_for_the_topic_of_replicas_changes_no_audience() {
+        let replicas = vec![TopicName::new("replicas").unwrap()];
+        let drafts = Filter { kinds: Some(vec![31_234]), ..Filter::default() };
+        let routes = Routes {
+            rules: vec![(drafts, replicas.clone())],
+            default: replicas.clone(),
+            ..Routes::default()
+        };
+        let private = PrivateTopics::default().with_replicas(replicas);
+        let routing = Routing::new(routes, JoinedTopics::new([]), private);
+
+        let [note, draft] = [1, 31_234].map(|kind| Author::new(1).sign(1, kind, &[], ""));
+        assert_eq!((routing.route(&note, 1), routing.route(&draft, 1)), (vec![], vec![]));
+        assert!(routing.is_personal(&draft) && !routing.has_default());
     }
 }

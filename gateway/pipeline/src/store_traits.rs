@@ -17,6 +17,8 @@ use super::{
     Viewer,
     budget::{Account, Pool},
     hiding::Hide,
+    origin::copy_name,
+    replicas::ReplicaCopy,
     retry::Discard,
     review::{PendingReview, Queued},
     scan::Scan,
@@ -70,6 +72,8 @@ pub struct Write {
     /// how many more writes to expect.
     pub in_flight: usize,
     pub origin: Origin,
+    /// Set if another replica has sent it.
+    pub copy: Option<Box<ReplicaCopy>>,
     /// Called once, after the commit or on failure. The event is on disk by then, unless it is public and
     /// from a peer.
     pub done: Box<dyn FnOnce(Result<WriteOutcome, StoreError>) + Send>,
@@ -96,8 +100,14 @@ impl Write {
             vanish: false,
             in_flight: 1,
             origin,
+            copy: None,
             done,
         }
+    }
+
+    /// See [`LogEntry::origin`].
+    pub fn log_name(&self) -> String {
+        self.copy.as_ref().map_or_else(|| self.origin.log_name(), |copy| copy_name(&copy.origin))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use nostr_gateway_protocol::{Event, TopicName};
 
-use super::{Audience, LocalReason, Placement, Routing};
+use super::{Audience, LocalReason, Placement, Routing, replicas::ReplicaCopy};
 
 /// The topics that an event is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +29,8 @@ pub enum Target {
     /// Placed earlier, and now approved by the operator (see [`super::Ingest::approve`]), or staying local after
     /// its sharing was deferred.
     Approved(Placement),
+    /// Another replica has accepted and placed it.
+    Copied(Box<ReplicaCopy>),
 }
 
 /// What the rule for `/` says about an event and its client.
@@ -84,7 +86,12 @@ impl Target {
             | Self::Restored(topics)
             | Self::Marked(Placement { topics, .. })
             | Self::Approved(Placement { topics, .. }) => routing.joined_among(topics),
+            Self::Copied(copy) => copy.placement.topics.clone(),
         }
+    }
+
+    pub(super) fn copy(&self) -> Option<&ReplicaCopy> {
+        if let Self::Copied(copy) = self { Some(copy) } else { None }
     }
 
     /// Whether the gateway submits an event again that the policy has let in, so that its account stays.

@@ -179,7 +179,9 @@ pub(super) struct PendingDecision {
 
 impl PendingDecision {
     fn context<'a>(&'a self, direction: Direction<'a>) -> Context<'a> {
-        let WayIn { origin, received_at, .. } = &self.way;
+        // Plugins hide a copy as those of the first replica did.
+        let WayIn { origin, target, received_at, .. } = &self.way;
+        let origin = target.copy().map_or(origin, |copy| &copy.origin);
         Context { direction, origin, topics: &self.placed.wanted.topics, received_at: *received_at }
     }
 
@@ -235,7 +237,7 @@ fn evaluate(
     if deciding.is_expired_version() {
         return acceptance::accept(deciding, Effects::default(), shared);
     }
-    if deciding.way.target.is_resubmitted() {
+    if deciding.way.target.is_resubmitted() || deciding.way.target.copy().is_some() {
         policy.collect_effects(&deciding.event, &deciding.context(Direction::In));
         return conclude(deciding, Decision::Accept, shared, policy);
     }

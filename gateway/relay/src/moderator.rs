@@ -1,6 +1,8 @@
 //! Bans and allows keys, events, addresses and peers, with all effects: changes rights or rules, deletes stored
 //! events, and writes the log and the audit file. Used by NIP-86 and by the operator's commands.
 
+mod replicas;
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
@@ -11,6 +13,7 @@ use nostr_gateway_pipeline::{
         RuleList::{AllowedEvents, BannedEvents, BannedPeers},
         Rules,
     },
+    replicas::DecisionLog,
     rights::{Ban, Right, RightsChange, RightsError, RightsWriter, Snapshot},
 };
 use nostr_gateway_protocol::{EventId, Network, PublicKey, Reason};
@@ -144,6 +147,8 @@ pub enum ModeratorError {
     NotRemoved(String),
     #[error("allowed, but the held event was not stored: {0}")]
     NotApproved(Reason),
+    #[error("it applies here, but replicas do not get it until it is repeated: {0}")]
+    NotShared(StoreError),
     #[error("{0}")]
     Store(#[from] StoreError),
 }
@@ -163,6 +168,9 @@ pub struct Moderator {
     pub writer: Arc<dyn EventWriter>,
     pub reviews: Arc<dyn ReviewQueue>,
     pub audit: Audit,
+    pub decisions: Arc<dyn DecisionLog>,
+    /// Serializes changes, so that the saved decision about an item is the one in effect.
+    pub turn: tokio::sync::Mutex<()>,
     /// Runs the repeated removal; `None` without a running gateway, because then no events are in flight.
     pub tasks: Option<Tasks>,
 }
@@ -182,6 +190,16 @@ impl Moderator {
         target: RuleTarget,
         reason: String,
     ) -> Result<BanEffects, ModeratorError> {
+        self.shared(target.ban(reason.clone()), self.ban_here(actor, target, reason, true)).await
+    }
+
+    async fn ban_here(
+        &self,
+        actor: Actor,
+        target: RuleTarget,
+        reason: String,
+        removes: bool,
+    ) -> Result<BanEffects, ModeratorError> {
         let details = json!({ target.field(): target.to_string(), "reason": reason });
         let applied = self.apply(actor, "ban", details, target.ban(reason.clone())).await;
         let (mut entry, disconnected) = applied.map_err(|error| match (error, target) {
@@ -191,7 +209,8 @@ impl Moderator {
             (error, _) => error,
         })?;
 
-        let removed = remove(&self.writer, target, &self.moderation.rules()).await;
+        let rules = self.moderation.rules();
+        let removed = if removes { remove(&self.writer, target, &rules).await } else { Ok(0) };
         let deleted = removed.as_ref().ok().copied();
         let (by, field) = (actor.name(), target.field());
         let clients = (!matches!(target, RuleTarget::Peer(_))).then_some(disconnected);
@@ -199,7 +218,9 @@ impl Moderator {
         entry.details["deleted"] = deleted.into();
         entry.finish(if removed.is_ok() { Ending::Done } else { Ending::Failed }).await;
         let deleted = removed.map_err(ModeratorError::NotRemoved)?;
-        self.remove_again_later(target);
+        if removes {
+            self.remove_again_later(target);
+        }
         Ok(BanEffects { deleted, disconnected })
     }
 
@@ -208,6 +229,10 @@ impl Moderator {
     /// # Errors
     /// When the store fails.
     pub async fn unban(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
+        self.shared(target.unban(), self.unban_here(actor, target)).await
+    }
+
+    async fn unban_here(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
         let details = json!({ target.field(): target.to_string() });
         let (entry, _) = self.apply(actor, "unban", details, target.unban()).await?;
         entry.finish(Ending::Done).await;
@@ -221,6 +246,15 @@ impl Moderator {
     /// # Errors
     /// For an address, when the list is full or the store fails, and when the held event is refused.
     pub async fn allow(
+        &self,
+        actor: Actor,
+        target: RuleTarget,
+        reason: String,
+    ) -> Result<(), ModeratorError> {
+        self.shared(target.allow(reason.clone())?, self.allow_here(actor, target, reason)).await
+    }
+
+    async fn allow_here(
         &self,
         actor: Actor,
         target: RuleTarget,
@@ -244,6 +278,10 @@ impl Moderator {
     /// # Errors
     /// For an address, and when the store fails.
     pub async fn unallow(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
+        self.shared(target.unallow()?, self.unallow_here(actor, target)).await
+    }
+
+    async fn unallow_here(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
         let details = json!({ target.field(): target.to_string() });
         let (entry, disconnected) =
             self.apply(actor, "unallow", details, target.unallow()?).await?;
@@ -254,6 +292,17 @@ impl Moderator {
 
     /// Makes a change that has no further effects, and records it.
     pub(super) async fn change(
+        &self,
+        actor: Actor,
+        action: &'static str,
+        details: Value,
+        change: Change,
+    ) -> Result<(), ModeratorError> {
+        let request = Request::Rules(change.clone());
+        self.shared(request, self.change_here(actor, action, details, change)).await
+    }
+
+    async fn change_here(
         &self,
         actor: Actor,
         action: &'static str,

@@ -183,6 +183,8 @@ impl GatewayCore {
             writer: self.store.clone(),
             reviews: self.store.clone(),
             audit: self.audit.clone(),
+            decisions: self.store.clone(),
+            turn: Default::default(),
             tasks,
         })
     }

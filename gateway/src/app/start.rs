@@ -23,7 +23,7 @@ use crate::{
     commands::{Gateway, Running, backup::DailyBackups},
     config::{Config, SetBy, Sources},
     data_dir::DataDir,
-    gossip::{self, Gossip, StartGossip, VisitRules},
+    gossip::{self, Gossip, ReplicaServices, StartGossip, VisitRules},
     metrics::Metrics,
     owners::{OwnerService, OwnerSetup},
     page::Sessions,
@@ -31,6 +31,7 @@ use crate::{
     problems::SecretsMonitor,
     protocol::{OwnUrls, limits::Limits},
     relay::{self, Listener, Moderator},
+    replicas::{self, Obedience},
     secrets,
     service_manager::{self, Handover},
     store::NeighborQueries,
@@ -181,6 +182,7 @@ struct Startup<'a> {
     own_urls: OwnUrls,
     local: GatewayCore,
     moderator: Arc<Moderator>,
+    obedience: Arc<Obedience>,
     tunnel_warning: Arc<OnceLock<&'static str>>,
     /// Three groups of tasks, which the shutdown stops one after another.
     clients: Tasks,
@@ -200,11 +202,24 @@ impl<'a> Startup<'a> {
         let local =
             GatewayCore::start(config, data_dir, own_urls.clone(), metrics.clone(), Activity::Full)
                 .await?;
+        let marked = local.store.set_replica_topics(local.private.replica_topics()).await;
+        marked.context("cannot prepare the stored events for replicas")?;
+
         let clients = Tasks::new();
         let upstreams = Tasks::new();
         let background = Tasks::new();
         let moderator = local.moderator(Some(clients.clone()));
+        let obedience = Arc::new(Obedience {
+            store: local.store.clone(),
+            moderator: moderator.clone(),
+            settings: replicas::Settings::new(
+                config,
+                local.private.rights().clone(),
+                local.plugins.clone(),
+            ),
+        });
         Ok(Self {
+            obedience,
             config,
             data_dir: data_dir.path(),
             metrics,
@@ -254,6 +269,10 @@ impl<'a> Startup<'a> {
             ingest: ingest.clone(),
             reader: store.clone(),
             queries: Some(Arc::new(NeighborQueries::new(store.clone()))),
+            replicas: Some(ReplicaServices {
+                reader: store.clone(),
+                rules: self.obedience.clone(),
+            }),
             rotation: Some((
                 plugins.clone() as Arc<dyn RotationPolicy>,
                 Duration::from_secs(config.plugins.rotation_check_s),

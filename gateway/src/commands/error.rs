@@ -102,6 +102,7 @@ impl From<ModeratorError> for CommandError {
             }
             ModeratorError::Change(ChangeError::Store(_))
             | ModeratorError::NotRemoved(_)
+            | ModeratorError::NotShared(_)
             | ModeratorError::Store(_) => Self::failed(error),
         }
     }

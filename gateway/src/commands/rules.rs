@@ -232,7 +232,9 @@ impl Command for Unban {
             _ => false,
         };
         let is_banned = target.is_banned(&moderator.moderation);
-        if is_banned {
+
+        // Another replica may have a ban that this one lacks.
+        if is_banned || gateway.store.is_replica() {
             moderator.unban(gateway.actor, target).await?;
         }
 
@@ -313,7 +315,8 @@ impl Command for Unallow {
         let (moderator, (target, _)) = (gateway.moderator()?, self.0.check()?);
         let is_allowed = target.is_allowed(&moderator.moderation);
         // The moderator has the error for addresses and peers.
-        if is_allowed || matches!(target, RuleTarget::Address(_) | RuleTarget::Peer(_)) {
+        let has_no_list = matches!(target, RuleTarget::Address(_) | RuleTarget::Peer(_));
+        if is_allowed || has_no_list || gateway.store.is_replica() {
             moderator.unallow(gateway.actor, target).await?;
         }
         Ok(Changed::new(gateway, target, !is_allowed))

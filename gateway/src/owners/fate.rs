@@ -11,7 +11,10 @@ use super::{
     outbox::{MAX_RELAYS_PER_MENTION, barred, mentions},
 };
 use crate::{
-    pipeline::{EventReader, Origin, Role, Scope, StoreError, Viewer, sending::Standing},
+    pipeline::{
+        EventReader, Origin, Role, Scope, StoreError, Viewer, origin::is_from_replica,
+        sending::Standing,
+    },
     protocol::{Event, EventId, Filter, kinds, normal_url},
     store::owners::{
         deferred_sharing::LocatedEvent,
@@ -79,6 +82,7 @@ impl OwnerService {
 
         // A missing confirmation proves nothing: gossip has none, and a relay's answer can be lost.
         let mut may_be_elsewhere = !matches!(origin, Origin::Client { .. })
+            || is_from_replica(&stored.origin)
             || store.has_relay_copies(stored.event.id).await?
             || (!stored.placement.audience.is_private()
                 && store.may_have_sent_unrecorded(stored.event.created_at).await?);

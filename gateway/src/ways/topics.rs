@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Asked, Details, Effort, Owed, OwedEvent, Recipient, Report, Way, Ways, mail};
 use crate::{
     gossip::MailReach,
-    pipeline::{Audience, StoreError, files::named_by, sending::Standing},
+    pipeline::{Audience, StoreError, files::named_by, replicas::is_copied, sending::Standing},
     protocol::{EventId, TopicName},
     store::owners::deferred_sharing::LocatedEvent,
 };
@@ -129,12 +129,15 @@ impl Way for Topics<'_> {
     fn standing<'a>(&'a self, stored: &'a LocatedEvent, effort: Effort) -> Asked<'a, Vec<Report>> {
         // A topic may have become public since, and its members must not learn this id.
         let is_public = stored.placement.audience == Audience::Public;
-        let names = stored
-            .placement
-            .topics
-            .iter()
-            .filter(|name| is_public || self.0.routing.private.contains(name));
-        try_join_all(names.map(|name| self.report(stored, name, effort))).boxed()
+        let private = &self.0.routing.private;
+        let mut names = stored.placement.topics.clone();
+        names.retain(|name| is_public || private.contains(name));
+        if is_copied(&stored.event, stored.placement.audience) {
+            names.extend(private.replica_topics());
+        }
+
+        let report = move |name| async move { self.report(stored, &name, effort).await };
+        try_join_all(names.into_iter().map(report)).boxed()
     }
 
     fn owed(&self) -> Asked<'_, Owed> {

@@ -110,7 +110,7 @@ pub(super) fn of_row(connection: &Connection, row: i64) -> rusqlite::Result<Audi
 /// The audience and the topics of a stored event.
 pub(super) fn placement_of(connection: &Connection, row: i64) -> rusqlite::Result<Placement> {
     let mut statement = connection.prepare_cached(
-        "SELECT audience, kind, writer, created_at, name GLOB 'upstream/*' \
+        "SELECT audience, kind, writer, created_at, name GLOB 'upstream/*' OR name GLOB 'replica/upstream/*' \
          FROM events JOIN origins USING (origin) WHERE row = ?1",
     )?;
     statement.query_row([row], |found| {

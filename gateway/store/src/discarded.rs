@@ -19,6 +19,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 use super::{
     audience,
     memory::{bloom::prefix, topic_versions::ChangeTracker},
+    replicas::IS_REPLICA_TOPIC,
 };
 
 pub(super) use pruning::{MAX_PER_TOPIC, drop_older, drop_oldest, of_public_topics, trim};
@@ -282,19 +283,32 @@ pub(super) fn is_removed(connection: &Connection, id: &EventId) -> rusqlite::Res
         .exists(params![&id.0[..8], id.0, ALL_TOPICS])
 }
 
-/// Deletes the record of an operator's deletion, because the event is stored again.
-pub(super) fn forget_removed(connection: &Connection, event: &Event) -> rusqlite::Result<()> {
-    connection
-        .prepare_cached(
-            "DELETE FROM gone WHERE topic = ?1 AND part = ?2 AND created_at = ?3 AND id = ?4",
-        )?
-        .execute(params![
-            ALL_TOPICS,
-            TopicPart::of(event.kind).number(),
-            event.created_at.cast_signed(),
-            event.id.0
-        ])?;
-    Ok(())
+/// Deletes the record of an operator's deletion, because the event is stored again. Returns whether there was one.
+pub(super) fn forget_removed(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
+    let mut delete = connection.prepare_cached(
+        "DELETE FROM gone INDEXED BY gone_by_id WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND topic = ?3",
+    )?;
+    Ok(delete.execute(params![&id.0[..8], id.0, ALL_TOPICS])? > 0)
+}
+
+/// Records the operator's deletion of an event that this gateway has not seen.
+pub(super) fn add_removed_id(connection: &Connection, id: &EventId) -> rusqlite::Result<()> {
+    let (part, cause) = (TopicPart::Rest.number(), number(DiscardReason::Removed));
+    let sql = "INSERT INTO gone (topic, part, created_at, id, cause) VALUES (?1, ?2, ?3, ?4, ?5)";
+    let values = params![ALL_TOPICS, part, unix_now().cast_signed(), id.0, cause];
+    connection.prepare_cached(sql)?.execute(values).map(drop)
+}
+
+/// Lets peers deliver an event again that the operator has deleted, because another replica stores it again.
+pub(super) fn release_removed(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: &EventId,
+) -> rusqlite::Result<()> {
+    changed.all();
+    let is_removed = "substr(id, 1, 8) = ?1 AND id = ?2 AND cause & 15 = ?3";
+    let values = (&id.0[..8], id.0, number(DiscardReason::Removed));
+    release::forget(connection, changed, is_removed, values).map(drop)
 }
 
 /// The ids for which [`is_removed`] is true, in index order.
@@ -368,15 +382,16 @@ pub(super) fn author_of(connection: &Connection, id: &EventId) -> rusqlite::Resu
         .optional()
 }
 
-/// Where an event was that is no longer stored.
+/// Where an event was that is no longer stored. A topic of replicas has events of all audiences, so it tells nothing.
 pub(super) fn former_placement(
     connection: &Connection,
     id: &EventId,
 ) -> rusqlite::Result<Option<Placement>> {
-    let mut statement = connection.prepare_cached(
+    let mut statement = connection.prepare_cached(&format!(
         "SELECT topics.name, gone.cause < ?3 FROM gone INDEXED BY gone_by_id \
-         JOIN topics ON topics.topic = gone.topic WHERE substr(gone.id, 1, 8) = ?1 AND gone.id = ?2",
-    )?;
+         JOIN topics ON topics.topic = gone.topic \
+         WHERE substr(gone.id, 1, 8) = ?1 AND gone.id = ?2 AND NOT {IS_REPLICA_TOPIC}"
+    ))?;
     let mut rows = statement.query(params![&id.0[..8], id.0, PRIVATE])?;
     let (mut public, mut private) = (Vec::new(), Vec::new());
     while let Some(row) = rows.next()? {

@@ -27,14 +27,17 @@ pub(super) fn origin_of(connection: &Connection, row: i64) -> rusqlite::Result<S
         .query_row([row], |found| found.get(0))
 }
 
-/// The topics that contain the event with this `created_at` and row.
+/// The topics that contain the event with this `created_at` and row. Replicas get nearly all events, so their topic counts
+/// only for a private one, which was placed there.
 pub(super) fn topics_of(
     connection: &Connection,
     (created_at, row): (i64, i64),
 ) -> rusqlite::Result<BTreeSet<TopicName>> {
     let mut statement = connection.prepare_cached(
         "SELECT name FROM topics WHERE EXISTS (SELECT 1 FROM memberships \
-         WHERE memberships.topic = topics.topic AND created_at = ?1 AND event = ?2)",
+         WHERE memberships.topic = topics.topic AND created_at = ?1 AND event = ?2) \
+         AND (NOT EXISTS (SELECT 1 FROM state WHERE state.name = 'replicas/' || topics.topic) \
+         OR (SELECT audience FROM events WHERE row = ?2) IN (1, -1))",
     )?;
     let mut topics = BTreeSet::new();
     for name in statement.query_map([created_at, row], |row| row.get::<_, String>(0))? {

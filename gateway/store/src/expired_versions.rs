@@ -16,7 +16,7 @@ use crate::{
     event_rows,
     memory::topic_versions::ChangeTracker,
     removed_private::address_key,
-    versions,
+    replicas, versions,
     write::{
         queue::{WriteCommand, WriteQueue},
         tombstones::Deleted,
@@ -52,7 +52,8 @@ impl ExpiredVersion<'_> {
         let Self { event, placement, account, is_proof } = *self;
         let Some(address) = address_of(event) else { return Ok(()) };
         // Outside topics, there is no member that could need a proof.
-        let json = if placement.topics.is_empty() { None } else { Some(&**event.json()) };
+        let has_members = !placement.topics.is_empty() || replicas::any(connection)?;
+        let json = has_members.then_some(&**event.json());
         let class = match account.map(|account| account.pool.class()) {
             Some(Class::Stranger) => 0,
             Some(Class::Known) => 1,

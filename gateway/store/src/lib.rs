@@ -67,6 +67,7 @@ mod refetch;
 pub mod refusals;
 mod removed_private;
 pub mod repair;
+mod replicas;
 pub mod restore;
 pub mod restore_rules;
 mod review_queue;

@@ -44,6 +44,7 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("accounts", FromBackup),
     ("authors", FromBackup),
     ("client_facts", Merged(Step::Rows)),
+    ("decisions", FromBackup),
     ("deleted_addresses", Merged(Step::Events)),
     ("deleted_ids", Merged(Step::Events)),
     ("deliveries", Merged(Step::Rows)),

@@ -18,6 +18,7 @@ use crate::{
     memory::{Loading, MemoryIndex, recent_log::RecentLog},
     open,
     read::{long_query_throttle::LongQueryThrottle, pool::Readers},
+    replicas,
     search::{self, IndexerConfig},
     sqlite,
     tables::SmallTables,
@@ -102,6 +103,9 @@ impl Store {
         if has_private.map_err(|e| OpenError::sqlite(&path, &e))? {
             memory.note_audience(Audience::Private);
         }
+        let replica_topics =
+            replicas::topics(&read[0]).map_err(|e| OpenError::sqlite(&path, &e))?;
+        memory.replica_topics.write().extend(replica_topics.into_iter().map(|(_, name)| name));
         let rebuilding = memory.begin_rebuild(stored_at_start);
         let failing = Arc::new(Failing::default());
         let disk = disk(&sqlite::log_of(&write), durability, on_disk.clone());

@@ -3,9 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
-    Audience, EphemeralEvent, EventReader, LogEntry, LogPage, PrivateTopics, Seq, WayOut,
+    Audience, EphemeralEvent, EventReader, LogEntry, LogPage, Placement, PrivateTopics, Seq,
+    WayOut,
     metrics::{CauseLabels, Metrics},
-    origin::swarm_name,
+    origin::{is_from_replica, swarm_name},
+    replicas::ReplicaCopy,
 };
 use nostr_gateway_protocol::{Event, TopicName, frame::MAX_EPHEMERAL_BYTES};
 use nostr_gateway_sys::clock::unix_now;
@@ -233,6 +235,11 @@ impl LogPublisher {
 
     /// Queues an ephemeral event, best effort: it is dropped where it does not fit.
     fn publish_ephemeral(&self, ephemerals: &EphemeralEvent) {
+        // The replica that has sent it has also passed it on.
+        if ephemerals.origin.topic().is_some_and(|from| self.private.is_for_replicas(from)) {
+            return;
+        }
+
         let now = unix_now();
         for topic in ephemerals.topics.iter() {
             let Some(topic_queue) = self.queues.get(topic) else { continue };
@@ -241,13 +248,19 @@ impl LogPublisher {
             {
                 continue;
             }
+
+            let mut outgoing = topic_queue.outgoing(ephemerals.event.shared(), true);
+            if topic_queue.way_out == WayOut::Replicas {
+                let EphemeralEvent { event, topics, reach, origin } = ephemerals;
+                let placement = Placement::new(reach.audience, topics.to_vec());
+                let placement = Placement { writer: reach.writer, ..placement };
+                let copy = ReplicaCopy::new(placement, origin.clone(), &self.private);
+                outgoing.copy = Some(copy.attached_to(event).into());
+            }
+
             if ephemerals.event.json().len() > MAX_EPHEMERAL_BYTES {
                 self.dropped("ephemeral too long");
-            } else if topic_queue
-                .queue
-                .try_send(topic_queue.outgoing(ephemerals.event.shared(), true))
-                .is_err()
-            {
+            } else if topic_queue.queue.try_send(outgoing).is_err() {
                 self.dropped("ephemeral, queue full");
             }
         }
@@ -278,14 +291,17 @@ impl TopicQueue {
             event: Arc::clone(event),
             is_ephemeral,
             way_out: self.way_out,
+            copy: None,
             since: Instant::now(),
         }
     }
 
-    /// Queues an entry if it is for this topic. False when the queue is full.
+    /// Queues an entry if it is for this topic. False when the queue is full. The replica that has first stored an
+    /// event has sent it.
     fn offer(&self, entry: &LogEntry, now: u64) -> bool {
         if entry.topic.as_ref() != Some(&self.topic)
             || *entry.origin == *self.swarm
+            || is_from_replica(&entry.origin)
             || self.withholds(&entry.event, entry.reach.audience, now)
         {
             return true;

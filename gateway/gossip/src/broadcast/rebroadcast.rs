@@ -77,7 +77,13 @@ impl Rebroadcaster {
 }
 
 fn to_outgoing(event: Arc<Event>) -> Outgoing {
-    Outgoing { event, is_ephemeral: false, way_out: WayOut::PublicTopic, since: Instant::now() }
+    Outgoing {
+        event,
+        is_ephemeral: false,
+        way_out: WayOut::PublicTopic,
+        copy: None,
+        since: Instant::now(),
+    }
 }
 
 #[cfg(test)]

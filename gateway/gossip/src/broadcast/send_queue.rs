@@ -52,11 +52,17 @@ pub struct Outgoing {
     /// Not stored, so peers cannot fetch it: it is sent in full, if necessary in parts.
     pub is_ephemeral: bool,
     pub way_out: WayOut,
+    /// For replicas: the JSON of an ephemeral event, with the field that says how it is placed.
+    pub copy: Option<Box<str>>,
     /// When it was queued.
     pub since: Instant,
 }
 
 impl Outgoing {
+    fn json(&self) -> &str {
+        self.copy.as_deref().unwrap_or(self.event.json())
+    }
+
     /// Why the event must not be sent, if there is a reason. It may have been queued for hours.
     fn too_late(&self, now: Instant, unix: u64) -> Option<&'static str> {
         if self.is_ephemeral && now.saturating_duration_since(self.since) > EPHEMERAL_TTL {
@@ -232,7 +238,7 @@ pub(super) enum QueueKind {
 }
 
 pub(super) fn full_event(event: &Outgoing) -> Bytes {
-    Bytes::copy_from_slice(event.event.json().as_bytes())
+    Bytes::copy_from_slice(event.json().as_bytes())
 }
 
 /// The frames for a batch of events.
@@ -253,15 +259,17 @@ fn plan(batch: Vec<Outgoing>, longest: usize, gossip_only: bool, under_load: boo
     let Some(since) = batch.first().map(|event| event.since) else { return plan };
     for event in batch {
         // An oversize message silently breaks the neighbor that receives it, so none may pass here.
-        let fits = event.event.json().len() <= longest;
+        let fits = event.json().len() <= longest;
+        // Replicas fetch every stored event, because the answer says how it is placed.
+        let is_announced = under_load || event.way_out == WayOut::Replicas;
         match (event.is_ephemeral, fits) {
-            (true, false) if event.event.json().len() > MAX_EPHEMERAL_BYTES => plan.too_long += 1,
+            (true, false) if event.json().len() > MAX_EPHEMERAL_BYTES => plan.too_long += 1,
             (true, false) => {
-                let parts = frame::parts(event.event.json()).into_iter();
+                let parts = frame::parts(event.json()).into_iter();
                 plan.frames.extend(parts.map(|part| Frame::Encoded(part.into())));
             }
             (true, true) => plan.frames.push(Frame::Whole(event)),
-            (false, true) if !under_load => plan.frames.push(Frame::Whole(event)),
+            (false, true) if !is_announced => plan.frames.push(Frame::Whole(event)),
             (false, _) => {
                 ids.push(event.event.id);
                 if gossip_only && fits {
@@ -317,6 +325,7 @@ pub mod tests {
         let event = Event::parse(&json(length.saturating_sub(json(0).len()))).unwrap();
         let is_ephemeral = (20_000..30_000).contains(&kind);
         Outgoing {
+            copy: None,
             event: event.into(),
             is_ephemeral,
             way_out: WayOut::PublicTopic,

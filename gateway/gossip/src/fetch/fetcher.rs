@@ -5,10 +5,11 @@ use std::{collections::HashSet, io, sync::Arc, time::Duration};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
-    Candidate, EventReader, Ingest, Origin, Outcome, Target,
+    EventReader, Ingest, Origin, Outcome,
     metrics::{CauseLabels, Metrics},
+    replicas::Delivered,
 };
-use nostr_gateway_protocol::{Event, EventId};
+use nostr_gateway_protocol::EventId;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until, timeout},
@@ -212,13 +213,12 @@ impl AnnouncementFetcher {
         Ok(())
     }
 
-    async fn submit(&self, event: Event, peer: EndpointId) -> (EventId, Outcome) {
-        let id = event.id;
-        let topic = self.state.name().clone();
-        let target = Target::Topics(vec![topic.clone()]);
-        let origin = Origin::Fetch { topic, peer: peer_id(&peer) };
-        let copy = self.rebroadcaster.should_rebroadcast(&event).then(|| event.clone());
-        let outcome = self.ingest.submit(Candidate { event, origin, target }).await;
+    async fn submit(&self, delivered: Delivered, peer: EndpointId) -> (EventId, Outcome) {
+        let origin = Origin::Fetch { topic: self.state.name().clone(), peer: peer_id(&peer) };
+        let candidate = delivered.into_candidate(origin, self.ingest.private_topics());
+        let (id, event) = (candidate.event.id, &candidate.event);
+        let copy = self.rebroadcaster.should_rebroadcast(event).then(|| event.clone());
+        let outcome = self.ingest.submit(candidate).await;
         if let Some(event) = copy
             && matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_))
         {

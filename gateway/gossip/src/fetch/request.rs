@@ -4,6 +4,7 @@ use std::{collections::HashSet, io, time::Duration};
 
 use futures_util::{Stream, stream};
 use iroh::endpoint::{Connection, RecvStream, SendStream};
+use nostr_gateway_pipeline::replicas::Delivered;
 use nostr_gateway_protocol::{Event, EventId, event::compute_id, kinds::Class};
 use tokio::{
     io::{AsyncRead, BufReader},
@@ -19,8 +20,9 @@ const READ: usize = 32 * 1024;
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One item of a response.
+#[allow(clippy::large_enum_variant, reason = "nearly all items are events")]
 pub enum ResponseItem {
-    Event(Event),
+    Event(Delivered),
     /// An event that was too large, with its size in bytes.
     Skipped(usize),
     /// Always the last item.
@@ -76,7 +78,7 @@ pub fn read_response(
             Err(_) => Err(WireError::Io(io::ErrorKind::TimedOut.into())),
         };
         let size = match &item {
-            Ok(ResponseItem::Event(event)) => event.json().len(),
+            Ok(ResponseItem::Event(delivered)) => delivered.event.json().len(),
             Ok(ResponseItem::Skipped(size)) => *size,
             Ok(ResponseItem::End(_)) | Err(_) => return Some((item, None)),
         };
@@ -121,7 +123,7 @@ async fn next(
     if event.class() == Class::Ephemeral {
         return Err(WireError::Malformed("an ephemeral event"));
     }
-    Ok(ResponseItem::Event(event))
+    Ok(ResponseItem::Event(Delivered::new(event, &json)))
 }
 
 #[cfg(test)]
@@ -157,7 +159,7 @@ mod tests {
             matches!(answer(&forged).await, Err(error @ WireError::Forged) if error.is_violation())
         );
         assert!(
-            matches!(answer(&real).await, Ok(ResponseItem::Event(event)) if event.id == real.id)
+            matches!(answer(&real).await, Ok(ResponseItem::Event(found)) if found.event.id == real.id)
         );
         let other = event(r#"["-"]"#, None);
         assert!(matches!(answer(&other).await, Err(WireError::NotAsked)));

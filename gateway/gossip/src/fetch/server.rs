@@ -29,9 +29,10 @@ use super::{
 };
 use crate::{
     net::connection_limits::{CLOSE_TOO_MANY, ConnectionLimiter},
-    private::{self, HandshakeError, PrivateTopicRegistry},
+    private::{self, HandshakeError, Opened, PrivateTopicRegistry},
     query::{MemberServer, Responder},
-    sync::SyncContext,
+    replicas,
+    sync::{Ids, SyncContext},
 };
 
 const CONNECTIONS: usize = 256;
@@ -303,8 +304,13 @@ impl Shared {
         let peer = connection.remote_id();
         let private_topic =
             match private::respond(&self.private_registry, connection, send, receive).await {
-                Ok(Some(private_topic)) => private_topic,
-                Ok(None) => return Ok(Served::Yes),
+                Ok(Opened::Request(private_topic)) => private_topic,
+                Ok(Opened::Replica(topic)) => {
+                    let is_served =
+                        replicas::serve(&self.sync_context, &topic, peer, send, receive);
+                    return Ok(if is_served.await? { Served::Yes } else { Served::Unknown });
+                }
+                Ok(Opened::Done) => return Ok(Served::Yes),
                 Err(HandshakeError::Malformed) => {
                     return Err(WireError::Malformed("a private stream"));
                 }
@@ -358,9 +364,10 @@ impl Shared {
             wire::RECONCILE => {
                 self.sync_context.respond(peer, topic, is_joined, send, receive).await
             }
-            wire::COMPARE => {
+            wire::COMPARE | wire::PLACEMENTS => {
                 let topic = is_joined.then_some(topic);
-                self.sync_context.respond_to_comparison(peer, topic, send, receive).await
+                let ids = if kind == wire::COMPARE { Ids::Stored } else { Ids::Placements };
+                self.sync_context.respond_to_comparison(peer, topic, ids, send, receive).await
             }
             wire::HINT => {
                 if is_joined {

@@ -10,7 +10,8 @@ use futures_util::{
     stream::{BoxStream, FuturesUnordered},
 };
 use iroh::{EndpointId, endpoint::RecvStream};
-use nostr_gateway_protocol::{Event, EventId};
+use nostr_gateway_pipeline::replicas::Delivered;
+use nostr_gateway_protocol::EventId;
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
 use super::{
@@ -104,7 +105,7 @@ impl<'a, T> Transfer<'a, T> {
     /// not call it again after the end or an error. Cancelling it loses no event.
     pub async fn advance(
         &mut self,
-        mut submit: impl FnMut(Event) -> Result<BoxFuture<'a, T>, WireError>,
+        mut submit: impl FnMut(Delivered) -> Result<BoxFuture<'a, T>, WireError>,
     ) -> Result<Progress<T>, WireError> {
         loop {
             let may_read = self.submissions.len() < self.options.max_in_pipeline;
@@ -119,11 +120,11 @@ impl<'a, T> Transfer<'a, T> {
                 return Err(WireError::Io(io::ErrorKind::UnexpectedEof.into()));
             };
             match item? {
-                ResponseItem::Event(event) => {
-                    let size = event.json().len();
+                ResponseItem::Event(delivered) => {
+                    let size = delivered.event.json().len();
                     self.charge(size);
-                    self.unsent.remove(&event.id);
-                    self.submissions.push(submit(event)?);
+                    self.unsent.remove(&delivered.event.id);
+                    self.submissions.push(submit(delivered)?);
                     self.bytes += size;
                 }
                 ResponseItem::Skipped(size) => {

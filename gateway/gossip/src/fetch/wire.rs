@@ -35,6 +35,8 @@ pub const UPDATES: u8 = 0x07;
 pub const CONTEXT: u8 = 0x08;
 /// Request type: name the neighbors in public topics (`query/members/`).
 pub const NEIGHBORS: u8 = 0x09;
+/// Request type: compare how two replicas have placed their events (`sync/placements.rs`).
+pub const PLACEMENTS: u8 = 0x0a;
 /// Streams of private topics begin with the length of a message, whose first byte is always 0.
 pub const PRIVATE: u8 = 0x00;
 
@@ -50,6 +52,7 @@ pub const fn request_name(kind: u8) -> Option<&'static str> {
         UPDATES => "updates",
         CONTEXT => "context",
         NEIGHBORS => "neighbors",
+        PLACEMENTS => "placements",
         _ => return None,
     })
 }

@@ -74,7 +74,9 @@ impl FileTransfers {
             return Err(ErrorKind::InvalidData.into());
         }
         let topic = private::respond(&self.topics, connection, send, receive).await;
-        let Some(topic) = topic.map_err(io::Error::other)? else { return Ok(()) };
+        let private::Opened::Request(topic) = topic.map_err(io::Error::other)? else {
+            return Ok(());
+        };
         let peer = connection.remote_id();
         let mut hash = [0_u8; 32];
         timeout(STEP_TIMEOUT, receive.read_exact(&mut hash)).await?.map_err(io::Error::other)?;

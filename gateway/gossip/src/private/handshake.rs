@@ -6,7 +6,7 @@ use std::sync::Arc;
 use iroh::endpoint::{Connection, ReadError, ReadExactError, RecvStream, SendStream};
 use nostr_gateway_protocol::private::{
     MemberId,
-    derive::{introduction_key, recovery_key},
+    derive::{introduction_key, recovery_key, replica_key},
     epochs::{EpochId, Input, Output, Refusal},
     message::{Handover, MAX_HELLO_BYTES, MAX_MESSAGE_BYTES, Message, Position},
     proof::{Binding, Role},
@@ -70,8 +70,43 @@ pub async fn initiate(
     timeout(HANDSHAKE_TIMEOUT, calling).await.unwrap_or(Err(HandshakeError::Slow))
 }
 
-/// Responds to a handshake whose first byte, a zero, was read. Returns the topic if the peer is a member and
-/// both have the same roster, and `None` after a recovery or an introduction.
+/// Opens the stream on which a replica follows another. Its tag has a key of its own, so that earlier releases take
+/// it for an unknown topic.
+///
+/// # Errors
+/// If the connection fails.
+pub async fn open_for_replica(
+    topic: &PrivateTopic,
+    connection: &Connection,
+) -> Result<(SendStream, RecvStream), HandshakeError> {
+    let calling = async {
+        let (mut send, receive) = connection.open_bi().await.map_err(broken)?;
+        let binding = binding(connection, topic.me(), Role::Initiator)?;
+        let tag =
+            binding.tag(&topic.topic, &replica_key(&topic.topic, &topic.key), Role::Initiator);
+        write(&mut send, &Message::Hello { tag, admission: None }).await?;
+        Ok((send, receive))
+    };
+    timeout(HANDSHAKE_TIMEOUT, calling).await.unwrap_or(Err(HandshakeError::Slow))
+}
+
+/// Whether a read has failed because the peer has answered as for an unknown topic.
+pub fn is_refusal(error: &std::io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(ReadError::Reset(code)) if *code == UNKNOWN)
+}
+
+/// What a peer has opened a stream for.
+pub enum Opened {
+    /// It is a member, and both have the same roster. A request may follow.
+    Request(Arc<PrivateTopic>),
+    /// It knows the topic's key, and wants to follow this gateway as a replica.
+    Replica(Arc<PrivateTopic>),
+    /// A recovery or an introduction, which is over.
+    Done,
+}
+
+/// Responds to a handshake whose first byte, a zero, was read.
 ///
 /// # Errors
 /// All except [`HandshakeError::Malformed`] must look like an unknown topic to the peer.
@@ -80,7 +115,7 @@ pub async fn respond(
     connection: &Connection,
     send: &mut SendStream,
     receive: &mut RecvStream,
-) -> Result<Option<Arc<PrivateTopic>>, HandshakeError> {
+) -> Result<Opened, HandshakeError> {
     let answering = async {
         let mut length = [0; 4];
         receive.read_exact(&mut length[1..]).await.map_err(broken)?;
@@ -94,6 +129,10 @@ pub async fn respond(
         let for_handshake = private_registry.find(&binding, &tag, |_, key| key.clone());
         let for_recovery = private_registry.find(&binding, &tag, |topic, _| recovery_key(topic));
         let for_introduction = private_registry.find(&binding, &tag, introduction_key);
+        let for_replica = private_registry.find(&binding, &tag, replica_key);
+        if let Some(topic) = for_replica {
+            return Ok(Opened::Replica(topic));
+        }
         let Some(private_topic) = for_handshake else {
             if let Some(topic) = for_recovery
                 && let Some(admission) = admission
@@ -103,7 +142,7 @@ pub async fn respond(
                 let topic = for_introduction.ok_or(HandshakeError::Unknown)?;
                 introduction::exchange(&topic, binding.initiator, send, receive).await?;
             }
-            return Ok(None);
+            return Ok(Opened::Done);
         };
         if !private_topic.welcomes(binding.initiator, admission.as_ref()) {
             if private_topic.keep.details().was_restored {
@@ -125,7 +164,7 @@ pub async fn respond(
             return Err(HandshakeError::Malformed);
         };
         talk.run(position).await?;
-        Ok(Some(private_topic))
+        Ok(Opened::Request(private_topic))
     };
     timeout(HANDSHAKE_TIMEOUT, answering).await.unwrap_or(Err(HandshakeError::Slow))
 }

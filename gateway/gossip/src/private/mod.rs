@@ -52,7 +52,7 @@ pub use actor::PrivateTopicActor;
 pub use confirmation::{Confirmation, Pause};
 pub use epoch_swarm::SwarmContext;
 pub use error::PrivateTopicError;
-pub use handshake::{initiate, respond};
+pub use handshake::{Opened, initiate, is_refusal, open_for_replica, respond};
 pub use invite_records::InviteRecords;
 pub use mailbox::{MailReach, MailServices, MailboxError, MailboxStatus, TopicMailbox};
 pub use members::{MemberList, MemberStatus, OpenInvite, saved_members};

@@ -331,7 +331,8 @@ impl Neighbor {
             Transfer::start(TRANSFER, trust, self.peer, ids, *max_event_bytes, send).await?;
         let mut submitted: Result<(), WireError> = Ok(());
         let end = loop {
-            let advancing = transfer.advance(|event| {
+            let advancing = transfer.advance(|delivered| {
+                let event = delivered.event;
                 if !is_asked(&event) {
                     return Err(WireError::NotAsked);
                 }

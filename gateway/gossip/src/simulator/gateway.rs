@@ -189,6 +189,7 @@ impl World {
         let here = &mut self.nodes[node];
         here.events.insert(event.id, (*event).clone());
         here.outgoing.push(Outgoing {
+            copy: None,
             event,
             is_ephemeral: false,
             way_out: WayOut::PublicTopic,

@@ -157,6 +157,10 @@ impl TopicSync {
     }
 
     async fn initiate(&self, peer: EndpointId, deep: bool) -> Result<SessionReport, SyncError> {
+        if !self.topic_sync.wait_until_ready_for(&peer).await {
+            return Err(SyncError::NotNow);
+        }
+
         tracing::debug!(peer = %peer.fmt_short(), deep, "synchronizing");
         let _busy = self.topic_sync.state.busy(Activity::Sync);
         let offered = self.sync_context.offered_position(&self.topic_sync);
@@ -200,8 +204,8 @@ impl TopicSync {
             Err(SyncError::GossipOnly) => SessionOutcome::GossipOnly,
             Err(_) => SessionOutcome::Failed,
         };
-        if deep && matches!(ended, SessionOutcome::Done { lost: false, .. }) {
-            self.caught_up(&peer);
+        if matches!(ended, SessionOutcome::Done { lost: false, .. }) {
+            self.record_reconciled(peer, deep);
         }
         plans.ended(&peer, ended, now, &mut rand::rng());
         let supports_sync = match &initiated {
@@ -229,9 +233,12 @@ impl TopicSync {
         }
     }
 
-    fn caught_up(&self, peer: &EndpointId) {
-        if let Some(private) = self.topic_sync.state.private_topic() {
-            private.record_reconciled(peer);
+    fn record_reconciled(&self, peer: EndpointId, deep: bool) {
+        if deep && let Some(private) = self.topic_sync.state.private_topic() {
+            private.record_reconciled(&peer);
+        }
+        if let Some(replicas) = &self.topic_sync.replicas {
+            replicas.record_reconciled(peer, deep);
         }
     }
 
@@ -245,9 +252,7 @@ impl TopicSync {
             SyncTrigger::Followed(peer, deep) => {
                 self.topic_sync.state.set_supports_sync(peer, true);
                 plans.followed(&peer, deep, now);
-                if deep {
-                    self.caught_up(&peer);
-                }
+                self.record_reconciled(peer, deep);
             }
             SyncTrigger::Gained(from, age_s) => {
                 if self.topic_sync.has_echoed.swap(false, Ordering::AcqRel) {

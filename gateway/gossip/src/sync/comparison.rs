@@ -25,7 +25,7 @@ use super::{
 use crate::fetch::{
     reputation::TransferDirection,
     request,
-    wire::{COMPARE, WireError, encode_opening},
+    wire::{COMPARE, PLACEMENTS, WireError, encode_opening},
 };
 
 /// A period is not compared further after this many differences.
@@ -124,6 +124,30 @@ impl SyncContext {
         all
     }
 
+    /// Begins a comparison of stored ids or placements. Also returns the spans that the peer fetches.
+    pub(super) async fn open_comparison<'a>(
+        &'a self,
+        topic_sync: &'a TopicSyncState,
+        peer: EndpointId,
+        ids: Ids,
+        gained: &'a ReceivedCounter<'a>,
+    ) -> Result<(InitiatorSession<'a>, [Span; 3]), SyncError> {
+        let connection = self.reach(peer).await?;
+        let opened = request::open(&topic_sync.state, &connection).await;
+        let (mut send, receive) = opened.map_err(SyncError::Broken)?;
+        let kind = if ids == Ids::Placements { PLACEMENTS } else { COMPARE };
+        send.write_all(&encode_opening(kind, topic_sync.state.wire_name()))
+            .await
+            .map_err(broken)?;
+
+        let mut session =
+            InitiatorSession { sync_context: self, topic_sync, peer, gained, ids, send, receive };
+        let Frame::Hello { spans, .. } = session.read().await? else {
+            return Err(SyncError::NotNow);
+        };
+        Ok((session, spans))
+    }
+
     async fn compare_with(
         &self,
         topic_sync: &TopicSyncState,
@@ -132,19 +156,9 @@ impl SyncContext {
         if !self.start.connections.serves_updates(&peer) {
             return Err(broken("it runs an older version"));
         }
-        let connection = self.reach(peer).await?;
-        let opened = request::open(&topic_sync.state, &connection).await;
-        let (mut send, receive) = opened.map_err(SyncError::Broken)?;
-        send.write_all(&encode_opening(COMPARE, topic_sync.state.wire_name()))
-            .await
-            .map_err(broken)?;
         let gained = &ReceivedCounter::new(topic_sync, peer);
-        let ids = Ids::Stored;
-        let mut session =
-            InitiatorSession { sync_context: self, topic_sync, peer, gained, ids, send, receive };
-        let Frame::Hello { spans: remote, .. } = session.read().await? else {
-            return Err(SyncError::NotNow);
-        };
+        let (mut session, remote) =
+            self.open_comparison(topic_sync, peer, Ids::Stored, gained).await?;
         let local = self.fetched_spans(topic_sync);
         let mut found = Comparison::default();
         let mut lacked = 0;
@@ -184,6 +198,7 @@ impl SyncContext {
         &self,
         peer: EndpointId,
         topic: Option<&TopicName>,
+        ids: Ids,
         send: &mut SendStream,
         receive: &mut RecvStream,
     ) -> Result<(), WireError> {
@@ -196,7 +211,7 @@ impl SyncContext {
             return session.reply_busy().await;
         };
         let Ok(_of_total) = self.following.try_acquire() else { return session.reply_busy().await };
-        let answering = timeout(SESSION_TIMEOUT, self.answer(&mut session, &topic_sync, peer));
+        let answering = timeout(SESSION_TIMEOUT, self.answer(&mut session, &topic_sync, peer, ids));
         match topic_sync.closed.run_until_cancelled(answering).await {
             Some(Ok(Ok(()))) => Ok(()),
             Some(Ok(Err(SyncError::Violation(error)))) => Err(error),
@@ -210,6 +225,7 @@ impl SyncContext {
         session: &mut ResponderSession<'_>,
         topic_sync: &TopicSyncState,
         peer: EndpointId,
+        ids: Ids,
     ) -> Result<(), SyncError> {
         let trust = &self.start.trust;
         let mut open = None;
@@ -219,7 +235,7 @@ impl SyncContext {
             sleep(trust.throttle_delay(peer, TransferDirection::Out)).await;
             let message = match frame {
                 Frame::Open { part, span, message } => {
-                    let (set, from) = self.set(topic_sync, peer, part, span, Ids::Stored).await?;
+                    let (set, from) = self.set(topic_sync, peer, part, span, ids).await?;
                     if from > span.from {
                         session.write(&Frame::Split(from)).await?;
                         continue;

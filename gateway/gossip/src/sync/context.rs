@@ -29,6 +29,7 @@ use crate::{
         request::STALL_TIMEOUT,
         wire::{self, WireError},
     },
+    replicas::{ReplicaServices, Replicas},
     topics::state::TopicState,
 };
 
@@ -70,6 +71,8 @@ pub enum Ids {
     Stored,
     /// Also those that are not wanted here, and those that the peer has discarded.
     Settled,
+    /// For replicas: an item for each public event and its topics.
+    Placements,
 }
 
 /// Configuration and services for [`SyncContext::new`].
@@ -82,6 +85,9 @@ pub struct SyncContextConfig {
     pub trust: Arc<PeerReputation>,
     /// The largest accepted event, in bytes.
     pub max_event_bytes: usize,
+    /// The same from a replica, which also sends the larger events of owners.
+    pub max_copy_bytes: usize,
+    pub replicas: Option<ReplicaServices>,
     /// How far `created_at` may lie in the future and, unless 0, in the past. Seconds.
     pub max_future_s: u64,
     pub max_past_s: u64,
@@ -200,10 +206,27 @@ impl SyncContext {
         rebroadcaster: Rebroadcaster,
     ) -> (Arc<TopicSyncState>, mpsc::Receiver<SyncTrigger>) {
         let (calls, queue) = mpsc::channel(TRIGGER_QUEUE_LEN);
-        let topic_sync = Arc::new(TopicSyncState::new(state, rebroadcaster, calls));
+        let mut topic_sync = TopicSyncState::new(state, rebroadcaster, calls);
+        if self.replica_services(topic_sync.topic()).is_some() {
+            topic_sync.replicas = Some(Arc::new(Replicas::new()));
+        }
+
+        let topic_sync = Arc::new(topic_sync);
         let mut topic_syncs = self.topic_syncs.lock();
         topic_syncs.insert(topic_sync.topic().clone(), topic_sync.clone());
         (topic_sync, queue)
+    }
+
+    /// `None` unless this is a topic of replicas.
+    pub fn replica_services(&self, topic: &TopicName) -> Option<&ReplicaServices> {
+        let is_marked = self.start.ingest.private_topics().is_for_replicas(topic);
+        self.start.replicas.as_ref().filter(|_| is_marked)
+    }
+
+    /// The largest event that is fetched in a topic, in bytes.
+    pub fn max_event_bytes(&self, topic: &TopicName) -> usize {
+        let SyncContextConfig { max_event_bytes, max_copy_bytes, .. } = self.start;
+        if self.replica_services(topic).is_some() { max_copy_bytes } else { max_event_bytes }
     }
 
     /// Removes a topic, unless it was registered again meanwhile.
@@ -305,7 +328,9 @@ impl SyncContext {
         let now = unix_now();
         let start = &self.start;
         let until = now.saturating_add(start.max_future_s);
-        let past = start.max_past_s;
+
+        // A replica needs all that the relay has accepted at any time.
+        let past = if self.replica_services(topic).is_some() { 0 } else { start.max_past_s };
         let oldest = if past == 0 { 0 } else { now.saturating_sub(past) };
         TopicPart::ALL.map(|part| match part {
             TopicPart::Requests | TopicPart::Profiles => Span { from: oldest, until },
@@ -344,6 +369,10 @@ impl SyncContext {
         let found = match which {
             Ids::Stored => reader.stored_ids(topic, part, span, RANGE).await?,
             Ids::Settled => reader.topic_ids(topic, part, span, RANGE).await?,
+            Ids::Placements => {
+                let services = self.replica_services(&topic).ok_or(SyncError::NotNow)?;
+                services.reader.placement_items(topic, span, RANGE).await?
+            }
         };
         let (mut ids, from) = (found.ids, found.from);
         #[cfg(test)]

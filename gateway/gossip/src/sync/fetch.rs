@@ -4,8 +4,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use iroh::{EndpointId, endpoint::RecvStream};
-use nostr_gateway_pipeline::{Candidate, Origin, Outcome, Target};
-use nostr_gateway_protocol::{Event, EventId, Prefix, kinds::TopicPart};
+use nostr_gateway_pipeline::{Origin, Outcome, replicas::Delivered};
+use nostr_gateway_protocol::{EventId, Prefix, kinds::TopicPart};
 use nostr_gateway_sys::{clock::unix_now, tasks};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -132,6 +132,8 @@ struct FetchSession<'a> {
     peer: EndpointId,
     part: TopicPart,
     on_result: ResultCallback<'a>,
+    /// The events are wanted although they are stored.
+    is_repeat: bool,
     /// Cancelled when a request fails, to end the others.
     stop: CancellationToken,
 }
@@ -147,8 +149,32 @@ impl SyncContext {
         ids: Vec<EventId>,
         on_result: ResultCallback<'_>,
     ) -> Result<FetchTotals, SyncError> {
-        let pull =
-            FetchSession { topic_sync, peer, part, on_result, stop: CancellationToken::new() };
+        let replicas = topic_sync.replicas.as_ref();
+        let _missing = replicas.map(|replicas| replicas.fetching(peer, ids.len()));
+
+        let (is_repeat, stop) = (false, CancellationToken::new());
+        self.run_fetch(FetchSession { topic_sync, peer, part, on_result, is_repeat, stop }, ids)
+            .await
+    }
+
+    /// Fetches stored events again, because a replica has placed them otherwise.
+    pub(super) async fn fetch_again(
+        &self,
+        topic_sync: &TopicSyncState,
+        peer: EndpointId,
+        ids: Vec<EventId>,
+    ) -> Result<FetchTotals, SyncError> {
+        let (part, is_repeat, stop) = (TopicPart::Rest, true, CancellationToken::new());
+        let on_result = &|_: &FetchTotals| {};
+        self.run_fetch(FetchSession { topic_sync, peer, part, on_result, is_repeat, stop }, ids)
+            .await
+    }
+
+    async fn run_fetch(
+        &self,
+        pull: FetchSession<'_>,
+        ids: Vec<EventId>,
+    ) -> Result<FetchTotals, SyncError> {
         let mut sum = FetchTotals::default();
         let mut queue = ids.into_iter();
         let mut busy = Vec::new();
@@ -156,7 +182,7 @@ impl SyncContext {
         let mut empty = 0;
         let failure = loop {
             while running.len() < MAX_CONCURRENT_REQUESTS && queue.len() > 0 {
-                let claim = topic_sync.state.claims.take(
+                let claim = pull.topic_sync.state.claims.take(
                     &mut queue,
                     &mut busy,
                     MAX_TAKEN,
@@ -216,7 +242,10 @@ impl SyncContext {
     ) -> Result<RequestResult, SyncError> {
         let reader = &self.start.reader;
         // Gossip or another neighbor may have delivered them meanwhile.
-        let missing = reader.missing(pull.topic_sync.topic().clone(), claim.ids.clone()).await?;
+        let mut missing = claim.ids.clone();
+        if !pull.is_repeat {
+            missing = reader.missing(pull.topic_sync.topic().clone(), missing).await?;
+        }
         if missing.is_empty() {
             return Ok(RequestResult::default());
         }
@@ -225,7 +254,7 @@ impl SyncContext {
             return Ok(RequestResult::default());
         };
         let request = Request { topic: topic_sync.state.wire_name().clone(), ids: missing };
-        let (trust, max_bytes) = (&self.start.trust, self.start.max_event_bytes);
+        let (trust, max_bytes) = (&self.start.trust, self.max_event_bytes(topic_sync.topic()));
         // Boxed, because each future that wraps it would hold a copy.
         let send = Box::pin(self.send_take(pull, &request));
         let starting = Transfer::start(TRANSFER, trust, peer, &request.ids, max_bytes, send);
@@ -252,7 +281,7 @@ impl SyncContext {
             start.connections.connect(peer).await
         };
         let connection = connection.map_err(|error| SyncError::Broken(error.to_string()))?;
-        let bytes = wire::encode_request(request, Some(start.max_event_bytes));
+        let bytes = wire::encode_request(request, Some(self.max_event_bytes(topic_sync.topic())));
         send_request(&topic_sync.state, &connection, &bytes).await.map_err(SyncError::Broken)
     }
 
@@ -261,7 +290,7 @@ impl SyncContext {
         pull: &FetchSession<'a>,
         mut transfer: Transfer<'a, Submitted>,
     ) -> RequestResult {
-        let FetchSession { topic_sync, peer, part, on_result, ref stop } = *pull;
+        let FetchSession { topic_sync, peer, part, on_result, ref stop, .. } = *pull;
         let (requested, until) = (transfer.unsent.len(), transfer.deadline());
         let (mut taken, mut refused) = (RequestResult::default(), Vec::new());
         let mut guard = ReportGuard { pulled: FetchTotals::default(), on_result };
@@ -324,16 +353,16 @@ impl SyncContext {
         &self,
         topic_sync: &TopicSyncState,
         peer: EndpointId,
-        event: Event,
+        delivered: Delivered,
     ) -> Submitted {
-        let topic = topic_sync.topic().clone();
-        let target = Target::Topics(vec![topic.clone()]);
-        let origin = Origin::Sync { topic, peer: peer_id(&peer) };
+        let origin = Origin::Sync { topic: topic_sync.topic().clone(), peer: peer_id(&peer) };
+        let candidate = delivered.into_candidate(origin, self.start.ingest.private_topics());
+        let event = &candidate.event;
         // The event is moved into the pipeline, and copied only for a rebroadcast.
         let (json, created_at) = (event.json().clone(), event.created_at);
         let to_rebroadcast =
-            topic_sync.rebroadcaster.should_rebroadcast_synced(&event).then(|| event.clone());
-        let outcome = self.start.ingest.submit(Candidate { event, origin, target }).await;
+            topic_sync.rebroadcaster.should_rebroadcast_synced(event).then(|| event.clone());
+        let outcome = self.start.ingest.submit(candidate).await;
         if let Some(event) = to_rebroadcast
             && matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_))
         {

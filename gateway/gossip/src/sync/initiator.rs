@@ -93,7 +93,7 @@ impl SyncContext {
         Ok(message.await??)
     }
 
-    pub(super) async fn reach(&self, peer: EndpointId) -> Result<Connection, SyncError> {
+    pub async fn reach(&self, peer: EndpointId) -> Result<Connection, SyncError> {
         if self.start.trust.is_banned(&peer) {
             return Err(SyncError::NotNow);
         }
@@ -333,7 +333,7 @@ impl InitiatorSession<'_> {
     pub async fn read(&mut self) -> Result<Frame, SyncError> {
         let read = timeout(FRAME_TIMEOUT, wire::read(&mut self.receive)).await;
         match read.map_err(|_| SyncError::Slow)?? {
-            Some(frame) if self.ids == Ids::Stored => Ok(frame),
+            Some(frame) if self.ids != Ids::Settled => Ok(frame),
             Some(frame) => {
                 self.sync_context.charge(self.topic_sync, self.peer, wire::encode(&frame).len())?;
                 Ok(frame)

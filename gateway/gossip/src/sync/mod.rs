@@ -16,6 +16,7 @@ mod initiator;
 mod keep_alive;
 mod peer_discards;
 mod peer_limiter;
+mod placements;
 mod responder;
 pub(super) mod schedule;
 pub(super) mod session_lock;
@@ -25,10 +26,8 @@ pub(super) mod wire;
 
 pub use actor::TopicSync;
 pub use comparison::Comparison;
-#[cfg(test)]
-pub use context::SyncError;
-pub use context::{SyncContext, SyncContextConfig, SyncUnavailable};
+pub use context::{Ids, SyncContext, SyncContextConfig, SyncError, SyncUnavailable};
 #[cfg(test)]
 pub use fetch::FetchTotals;
 pub use peer_limiter::PeerLimiter;
-pub use topic_state::SyncProgress;
+pub use topic_state::{SyncProgress, TopicSyncState};

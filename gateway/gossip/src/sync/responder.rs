@@ -107,6 +107,9 @@ impl SyncContext {
             return Err(WireError::Malformed("no hello frame"));
         };
         let Some(topic_sync) = topic_sync else { return talk.reply_busy().await };
+        if !topic_sync.wait_until_ready_for(&peer).await {
+            return talk.reply_busy().await;
+        }
         let Some(_place) = self.try_acquire(&topic_sync, peer) else {
             tracing::debug!(%topic, peer = %peer.fmt_short(), "too busy to synchronize");
             return talk.reply_busy().await;

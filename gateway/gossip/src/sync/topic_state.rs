@@ -18,7 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{discard_reports::AllDiscards, fetch::FetchTotals, session_lock::SessionLocks};
-use crate::{broadcast::rebroadcast::Rebroadcaster, topics::state::TopicState};
+use crate::{broadcast::rebroadcast::Rebroadcaster, replicas::Replicas, topics::state::TopicState};
 
 /// After this time, two unchanged sides reconcile nevertheless, because the span to compare moves on.
 const IN_SYNC_TTL: Duration = Duration::from_secs(600);
@@ -89,6 +89,8 @@ pub struct TopicSyncState {
     pub(super) discards: Mutex<AllDiscards>,
     /// A peer was told that events are discarded here which only that peer had discarded.
     pub has_echoed: AtomicBool,
+    /// Set in a topic of replicas.
+    pub replicas: Option<Arc<Replicas>>,
     kept: Mutex<SyncStateInner>,
 }
 
@@ -168,12 +170,22 @@ impl TopicSyncState {
             closed,
             discards: Mutex::default(),
             has_echoed: false.into(),
+            replicas: None,
             kept: Mutex::default(),
         }
     }
 
     pub fn topic(&self) -> &TopicName {
         self.state.name()
+    }
+
+    /// Whether a reconciliation with this peer may begin. A replica first needs its decisions: otherwise it would
+    /// offer events that were removed, and refuse those that are allowed again.
+    pub async fn wait_until_ready_for(&self, peer: &EndpointId) -> bool {
+        match &self.replicas {
+            Some(replicas) => replicas.wait_for_decisions(peer).await,
+            None => true,
+        }
     }
 
     pub fn is_reconciling(&self) -> bool {

@@ -7,8 +7,9 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
 use iroh_gossip::TopicId;
 use nostr_gateway_pipeline::{
-    Candidate, EventReader, Ingest, Origin, Target,
+    EventReader, Ingest, Origin,
     metrics::{CauseLabels, Metrics, TopicLabels},
+    replicas::Delivered,
 };
 use nostr_gateway_protocol::{
     Event, EventId,
@@ -112,7 +113,7 @@ impl TopicActor {
         Unchecked { from, content, .. }: &Unchecked,
         verdict: Verdict,
         held: &mut Held,
-    ) -> Result<Option<(Event, Vec<Verdict>)>, &'static str> {
+    ) -> Result<Option<(Delivered, Vec<Verdict>)>, &'static str> {
         let now = Instant::now();
         let missed = |verdict: Verdict, cause| {
             verdict.skip();
@@ -126,7 +127,9 @@ impl TopicActor {
         let (topic, peer) = (self.state.name(), peer_id(from));
         let opened = self.seal.as_ref().map(|seal| seal.open(content)).transpose();
         let opened = opened.map_err(|_| "not sealed for this epoch")?;
-        let parse = |json: &str| Event::parse(json).map_err(|_| "no event");
+        let parse = |json: &str| {
+            Event::parse(json).map(|event| Delivered::new(event, json)).map_err(|_| "no event")
+        };
         let frame = opened.as_deref().unwrap_or(content);
         let read = match Part::decode(frame) {
             Some(part) => Ok(Content::Part(part)),
@@ -152,10 +155,10 @@ impl TopicActor {
                 let Some((json, verdicts)) = held.parts.add(part, verdict, now) else {
                     return Ok(None);
                 };
-                let event = parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?;
+                let delivered = parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?;
                 // Other events are announced, so that each gateway fetches them once.
-                let is_ephemeral = event.class() == Class::Ephemeral;
-                if is_ephemeral { Ok(Some((event, verdicts))) } else { Err("no event") }
+                let is_ephemeral = delivered.event.class() == Class::Ephemeral;
+                if is_ephemeral { Ok(Some((delivered, verdicts))) } else { Err("no event") }
             }
             Content::Ids(ids) => {
                 if self.announced.try_send(Announcement { peer: *from, ids: ids.clone() }).is_err()
@@ -168,9 +171,8 @@ impl TopicActor {
         }
     }
 
-    async fn submit(&self, (event, verdicts): (Event, Vec<Verdict>), peer: EndpointId) {
+    async fn submit(&self, (delivered, verdicts): (Delivered, Vec<Verdict>), peer: EndpointId) {
         let topic = self.state.name().clone();
-        let target = Target::Topics(vec![topic.clone()]);
         let peer = peer_id(&peer);
         let origin = Origin::Gossip { topic: topic.clone(), peer };
         let verdicts = Arc::new(Mutex::new(verdicts));
@@ -178,7 +180,7 @@ impl TopicActor {
         let forward = Box::new(move || {
             std::mem::take(&mut *to_forward.lock()).into_iter().for_each(Verdict::accept);
         });
-        let candidate = Candidate { event, origin, target };
+        let candidate = delivered.into_candidate(origin, self.ingest.private_topics());
         let outcome = self.ingest.submit_and_forward(candidate, forward).await;
         let refused = std::mem::take(&mut *verdicts.lock());
         // Refused events use up the budget, too, also those that claim a known author.

@@ -32,6 +32,7 @@ use crate::{
     private::{
         InviteRecords, MailServices, PrivateTopic, PrivateTopicActor, SwarmContext, TopicMailbox,
     },
+    replicas,
     sync::{SyncContext, TopicSync},
 };
 
@@ -147,7 +148,7 @@ impl TopicLauncher {
             connections: self.connections.clone(),
             trust: self.trust.clone(),
             rebroadcaster: rebroadcaster.clone(),
-            max_event_bytes: self.max_event_bytes,
+            max_event_bytes: self.sync_context.max_event_bytes(state.name()),
             metrics: self.metrics.clone(),
         }
     }
@@ -213,8 +214,13 @@ impl TopicLauncher {
             first,
         };
         let (topic_sync, calls) = self.sync_context.open(state.clone(), rebroadcaster);
-        let sync = TopicSync { sync_context: self.sync_context.clone(), topic_sync };
+        let (sync_context, tracker) = (self.sync_context.clone(), self.connection_tracker.clone());
+        let following =
+            replicas::follow_neighbors(sync_context.clone(), topic_sync.clone(), tracker);
+        let sync = TopicSync { sync_context, topic_sync };
         let token = || tasks.token().clone();
+        let following = token().run_until_cancelled_owned(following);
+        tasks.spawn("replicas", async { following.await.unwrap_or_default() });
         let span = tracing::info_span!("topic", name = %state.name());
         if let Some(dht) = self.dht.clone() {
             let records = InviteRecords {

@@ -88,6 +88,9 @@ impl Account {
         if target.is_decided() {
             return None;
         }
+        if let Some(copy) = target.copy() {
+            return copy.account.clone();
+        }
         let (pool, key) = match origin {
             Origin::Gossip { topic, peer }
             | Origin::Fetch { topic, peer }

@@ -229,7 +229,7 @@ impl Budgets {
         };
         let refusal = match (&mut delivery, &account) {
             _ if is_stopped => Some((Cause::Budget, Reason::new(Prefix::RateLimited, LOW_DISK))),
-            (Some(delivery), Some(Account { pool: Pool::Strangers, .. })) => {
+            (Some(delivery), Some(Account { pool: Pool::Strangers, .. })) if delivery.is_public => {
                 self.prepay(event, target, delivery).err()
             }
             _ => None,

@@ -5,7 +5,9 @@ use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds, l
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{Candidate, Ingest};
-use crate::{Origin, Target, WayOut, answer::Answer, placement, refusals::Cause};
+use crate::{
+    Origin, Target, WayOut, answer::Answer, placement, refusals::Cause, replicas::ReplicaCopy,
+};
 
 /// Age limit of a request to vanish that names a URL that is not configured.
 const MAX_VANISH_AGE_S: u64 = 600;
@@ -30,6 +32,10 @@ impl Ingest {
         now: u64,
     ) -> Result<Prechecked, Answer> {
         let Candidate { event, origin, target } = candidate;
+        if let Some(copy) = target.copy() {
+            return self.precheck_copy(event, origin, copy, now);
+        }
+
         // An expired version from a peer or relay still replaces the older ones. The refusal of a client's or an
         // import's event must have no effect.
         let may_be_expired = !origin.is_explicit() && event.is_expired_version(now);
@@ -108,7 +114,37 @@ impl Ingest {
         Ok(Prechecked { topics, vanish, is_redirected })
     }
 
-    /// Whether another gateway of this relay has accepted the event from its client.
+    /// The relay has accepted the event, perhaps long ago and under other rules. So only what would remove a stored
+    /// event refuses it, and what this gateway cannot handle.
+    fn precheck_copy(
+        &self,
+        event: &Event,
+        origin: &Origin,
+        copy: &ReplicaCopy,
+        now: u64,
+    ) -> Result<Prechecked, Answer> {
+        if let Some(reason) = placement::refusal_of_copy(origin.topic(), &self.routing.private) {
+            return Err(Answer::refuse_unverified(Cause::Routing, reason));
+        }
+
+        let limits = Limits { max_past_s: 0, ..self.limits.for_owners() };
+        if let Some(reason) = limits.refusal_apart_from_expiry(event, now) {
+            return Err(Answer::refuse_unverified(Cause::Limit, reason));
+        }
+        if event.is_expired(now) && !event.is_expired_version(now) {
+            let reason = Reason::invalid(kinds::EXPIRED);
+            return Err(Answer::refuse_unverified(Cause::Retention, reason));
+        }
+        if let Some(reason) = self.moderation.ban_of(event) {
+            return Err(Answer::refuse_unverified(Cause::Ban, reason));
+        }
+
+        let topics = copy.placement.topics.iter().chain(origin.topic()).cloned().collect();
+        let vanish = event.kind == kinds::VANISH && copy.vanish;
+        Ok(Prechecked { topics, vanish, is_redirected: false })
+    }
+
+    /// Whether a replica on 0.4.0 or older has accepted the event from its client.
     fn is_from_replica(&self, origin: &Origin) -> bool {
         origin.topic().is_some_and(|topic| self.routing.private.way_out(topic) == WayOut::Replicas)
     }

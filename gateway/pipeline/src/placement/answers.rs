@@ -3,7 +3,7 @@
 use nostr_gateway_protocol::{TopicName, kinds};
 
 use super::{Awaited, Placing, common_topics, is_secret, makes_answers_private};
-use crate::{Audience, LocalReason, Placement, Remark, Target, Viewer, WayOut};
+use crate::{Audience, LocalReason, Placement, Remark, Target, Viewer};
 
 impl Placing<'_> {
     /// For an answer to private events: the topic that it goes to, if there is exactly one, and the remark.
@@ -48,6 +48,7 @@ impl Placing<'_> {
             | Target::Restored(_)
             | Target::Shared(_)
             | Target::Successor(_)
+            | Target::Copied(_)
             | Target::Approved(_) => {
                 return None;
             }
@@ -75,8 +76,7 @@ impl Placing<'_> {
         topics.retain(|topic| may_enter && may_use(topic));
         Some(match topics.as_slice() {
             [topic] => {
-                let is_usual =
-                    way.topics == topics && routing.private.way_out(topic) == WayOut::Replicas;
+                let is_usual = way.topics == topics && routing.private.is_for_replicas(topic);
                 (Some(topic.clone()), (!is_usual).then(|| Remark::Answer(topic.clone())))
             }
             // A stranger gets the remark for an unknown event, so that it cannot tell a private one.

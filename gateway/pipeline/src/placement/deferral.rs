@@ -105,6 +105,7 @@ impl Placing<'_> {
             | Target::Restored(_)
             | Target::Shared(_)
             | Target::Successor(_)
+            | Target::Copied(_)
             | Target::Released { .. } => false,
         };
         follows_answered

@@ -88,6 +88,12 @@ codes! {
     TopicPaused = "topic_paused", Serious;
     /// The members of a private topic refuse this gateway.
     TopicNotAccepted = "topic_not_accepted", Serious;
+    /// This replica lacks events or decisions that another one has.
+    ReplicaCatchingUp = "replica_catching_up", Serious;
+    /// This gateway is configured as a replica, and reaches no other one.
+    ReplicaAlone = "replica_alone", Warning;
+    /// Replicas have different plugins or rules, so their clients get different answers.
+    ReplicasDiffer = "replicas_differ", Warning;
     /// The mailbox of a private topic cannot read or write all its boxes.
     MailboxFailing = "mailbox_failing", Serious;
     /// A ban or revocation applies, but would not survive a restart.

@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{Event, TopicName, context::PROFILE_KINDS, kinds, st
 use super::{KeptBack, KeptBackCause, Moment, Period, PublishCursor, SendSettings, SharedProgress};
 use crate::{
     EphemeralEvent, LogEntry, Origin, Previous, PrivateTopics, Seq, StreamRelay, WayOut,
-    origin::{is_fetched, is_from_relay},
+    origin::{is_fetched, is_from_relay, is_from_replica},
 };
 
 const NARROWED: &str = "the stream was changed while it waited, and no longer selects it";
@@ -344,8 +344,10 @@ const fn stored_at(entry: &LogEntry) -> Seq {
 }
 
 /// Whether the event counts as written at its `created_at`, and not when it was stored. Peers and relays deliver
-/// events at any later time. But an old profile or request is still the current one.
+/// events at any later time. But an old profile or request is still the current one. A new replica gets those of
+/// the relay's whole past, which is no news.
 fn goes_by_date(entry: &LogEntry) -> bool {
     let kind = entry.event.kind;
-    is_fetched(&entry.origin) && !PROFILE_KINDS.contains(&kind) && !kinds::is_request(kind)
+    let is_current = PROFILE_KINDS.contains(&kind) || kinds::is_request(kind);
+    is_from_replica(&entry.origin) || is_fetched(&entry.origin) && !is_current
 }

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     Audience, DiscardReason, EphemeralEvent, LocalReason, MAX_IN_FLIGHT, Outcome, StoreError,
     Target, Viewer, Write, WriteOutcome, answer::Answer, budget::is_by_local_user, hiding::Effects,
-    placement::Placed, refusals::Cause,
+    placement::Placed, refusals::Cause, replicas,
 };
 
 pub(super) fn accept(mut deciding: PendingDecision, effects: Effects, shared: &Shared) {
@@ -63,8 +63,8 @@ fn forward_or_discard(deciding: &mut PendingDecision, shared: &Shared) {
     let PendingDecision { event, way, placed, forward, .. } = deciding;
     let has_versions =
         matches!(event.class(), kinds::Class::Replaceable | kinds::Class::Addressable);
-    let enters_own_topic =
-        way.origin.topic().is_some_and(|own| placed.placement.topics.contains(own));
+    let enters_own_topic = way.target.copy().is_some()
+        || way.origin.topic().is_some_and(|own| placed.placement.topics.contains(own));
     if !enters_own_topic {
         *forward = None;
         if kinds::is_request(event.kind) && !matches!(way.target, Target::Found(_)) {
@@ -81,7 +81,15 @@ fn forward_or_discard(deciding: &mut PendingDecision, shared: &Shared) {
 
 /// Sends an ephemeral event to its consumers, unless they got it recently.
 fn deliver(deciding: PendingDecision, shared: &Shared) {
-    let PendingDecision { event, way, placed, conceal_presence, reply, .. } = deciding;
+    let PendingDecision { event, way, mut placed, conceal_presence, reply, .. } = deciding;
+
+    // For other events, the store does this.
+    if replicas::is_copied(&event, placed.placement.audience) {
+        let mut more = shared.routing.private.replica_topics();
+        more.retain(|topic| !placed.placement.topics.contains(topic));
+        placed.placement.topics.extend(more);
+    }
+
     let outcome = match shared.recent.record(&event.id, placed.placement) {
         Some((topics, reach)) => {
             let event = EphemeralEvent { event, topics: topics.into(), reach, origin: way.origin };
@@ -166,6 +174,7 @@ fn store(deciding: PendingDecision, effects: Effects, shared: &Shared) {
     let is_known = deciding.related.present.is_some();
     let is_approved = matches!(deciding.way.target, Target::Approved(_));
     let origin = deciding.way.origin;
+    let copy = if let Target::Copied(copy) = deciding.way.target { Some(copy) } else { None };
     let write = Write {
         event,
         placement,
@@ -179,6 +188,7 @@ fn store(deciding: PendingDecision, effects: Effects, shared: &Shared) {
         vanish,
         in_flight,
         origin,
+        copy,
         done,
     };
     if let Err(error) = shared.writer.write(write) {

@@ -101,6 +101,7 @@ pub(super) fn check(
     if event.kind == kinds::DELETION
         && related.obsoleted.is_empty()
         && related.present.is_none()
+        && way.target.copy().is_none()
         && let Some(reason) = shared.moderation.refusal_of_kind(&event)
     {
         return Err(Answer::refuse_verified(Cause::Ban, reason));

@@ -92,12 +92,11 @@ fn evaluate_public(
     }
     let mut topics = placed.wanted.topics.clone();
     topics.retain(|topic| !shared.routing.private.contains(topic));
-    Some(
-        policy.evaluate_public(
-            event,
-            &Context { topics: &topics, ..deciding.context(Direction::In) },
-        ),
-    )
+    let context = Context { topics: &topics, ..deciding.context(Direction::In) };
+    let decision = policy.evaluate_public(event, &context);
+
+    // The first replica has accepted it. Here, these plugins may only hide it.
+    Some(if way.target.copy().is_some() { Decision::Accept } else { decision })
 }
 
 fn reject(
@@ -251,7 +250,10 @@ fn choose_topics(
         deciding.place(&plugins, shared).map_err(refused)?;
     }
     let WayIn { origin, target, received_at, .. } = &deciding.way;
-    if target.is_decided() || !policy.has_plugins_for(Direction::ToTopics) {
+    if target.is_decided()
+        || target.copy().is_some()
+        || !policy.has_plugins_for(Direction::ToTopics)
+    {
         return Ok(());
     }
     // Asked before the event is stored in the topics, because other members can fetch it from then on.

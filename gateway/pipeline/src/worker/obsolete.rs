@@ -45,9 +45,10 @@ pub(super) fn refuse(
     // as context. The reason is that the newer version may not match the stream's filter.
     let is_only_for_peers = outcome == WriteOutcome::Superseded && !way.is_copy();
     let topic = if is_only_for_peers { way.source_topic() } else { topic_of(way) };
+    // Replicas get the successor anyway, unless it is private.
     let successor = match topic {
-        Some(topic) => shared.writer.successor(event, topic)?,
-        None => None,
+        Some(topic) if way.target.copy().is_none() => shared.writer.successor(event, topic)?,
+        _ => None,
     };
     // The store decides whether the newer version covers this one.
     if outcome == WriteOutcome::Superseded && successor.is_none() {

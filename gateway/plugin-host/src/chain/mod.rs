@@ -241,6 +241,19 @@ impl PluginChain {
         entries.map(|entry| (entry.id.clone(), scope(entry))).collect()
     }
 
+    /// The id, version, scope and settings of each plugin whose decisions count, in their order. They are the same on
+    /// two machines that decide alike.
+    pub fn effective_settings(&self) -> Vec<serde_json::Value> {
+        let generation = self.shared.generation();
+        let entries =
+            generation.entries.iter().filter(|entry| entry.is_on() && !entry.is_dry_run());
+        let settings = entries.map(|entry| {
+            let manifest = entry.manifest().map(|manifest| (&manifest.version, &manifest.config));
+            serde_json::json!([entry.id, entry.applies_to, manifest])
+        });
+        settings.collect()
+    }
+
     /// Returns details of one plugin, or `None` if there is none with this id. Reads files.
     pub fn describe(&self, id: &str, data_dir: &Path) -> Option<PluginDetails> {
         let generation = self.shared.generation();

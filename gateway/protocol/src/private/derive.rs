@@ -115,6 +115,11 @@ pub fn introduction_key(topic: &Topic, key: &TopicKey) -> TopicKey {
     TopicKey(Derivation::new(key.expose()).key("introduction", topic, 0))
 }
 
+/// The key for the tag of the stream on which one replica follows another.
+pub fn replica_key(topic: &Topic, key: &TopicKey) -> TopicKey {
+    TopicKey(Derivation::new(key.expose()).key("replica", topic, 0))
+}
+
 pub(crate) fn room_id(topic: &Topic, key: &TopicKey) -> [u8; 8] {
     let bytes = Derivation::new(key.expose()).key("room id", topic, 0);
     *bytes.first_chunk().expect("a key has 32 bytes")

@@ -26,6 +26,7 @@ use crate::{
         LookupBudget, Origin, PeerId, Placement, Role, ScanItem, Scope, SharingRule, Span, Target,
         Viewer, WayOut, WriterId,
         config::PrivateTopicConfig,
+        replicas::is_copied,
         rights::{Right, RightsChange},
     },
     protocol::{Event, Filter, TopicName, kinds::TopicPart, test_events::Author},
@@ -191,6 +192,7 @@ impl World {
             Target::Successor(_) => unreachable!("only the pipeline submits successors"),
             Target::Released { .. } => "released",
             Target::Approved(_) => "approved",
+            Target::Copied(_) => "copied",
         });
         match command {
             Some(command) => drop(self.run(command).await),
@@ -305,7 +307,9 @@ impl World {
                 let expected = match way {
                     WayOut::PublicTopic | WayOut::Relay => is_public,
                     WayOut::PrivateTopic => is_for_members && kind != Kind::Message,
-                    WayOut::Replicas => is_for_members || kind == Kind::Message,
+                    WayOut::Replicas => {
+                        is_for_members || is_copied(&entry.event, entry.reach.audience)
+                    }
                 };
                 assert_eq!(leaves, expected, "{way:?}");
             }

@@ -38,6 +38,7 @@ impl Startup<'_> {
         let lists = Arc::new(MissingLists { store: store.clone(), private });
         let mut all: Vec<Arc<dyn ProblemSource>> =
             vec![store, gossip.clone(), plugins, clock, tunnel, rights, drafts, lists];
+        all.push(self.obedience.clone());
         all.extend(sources);
         let gossip = gossip.clone();
         let has_iroh_relays = self.config.endpoint.iroh_relays != IrohRelays::Disabled;

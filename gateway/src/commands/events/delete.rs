@@ -64,7 +64,7 @@ impl Irreversible for Delete {
         if let Some(peer) = &self.peer {
             let ids = delivered_by(counter, peer, &self.filter, topic).await?;
             let action = format!("{action}, delivered by the peer {peer}");
-            return Ok(Preview::deleting(action, counter.stored(&ids).await?));
+            return Ok(Preview::deleting(action, counter.stored(&ids).await?).on_replicas(counter));
         }
 
         let spares_current = self.spares_current()?;
@@ -83,7 +83,7 @@ impl Irreversible for Delete {
         } else {
             format!("among them are {what}")
         };
-        Ok(Preview::deleting(action, events).note_if(current > 0, note))
+        Ok(Preview::deleting(action, events).on_replicas(counter).note_if(current > 0, note))
     }
 }
 

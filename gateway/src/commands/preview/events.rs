@@ -31,8 +31,8 @@ impl Irreversible for Ban {
             RuleTarget::Key(key) if counter.owners.contains(&key) => Err(CommandError::refused(
                 format!("{} is an owner, and cannot be banned", key.npub()),
             )),
-            RuleTarget::Key(key) => ban_of_key(counter, key).await,
-            RuleTarget::Event(id) => ban_of_event(counter, id).await,
+            RuleTarget::Key(key) => Ok(ban_of_key(counter, key).await?.on_replicas(counter)),
+            RuleTarget::Event(id) => Ok(ban_of_event(counter, id).await?.on_replicas(counter)),
             RuleTarget::Address(_) | RuleTarget::Peer(_) => Ok(Preview::default()),
         }
     }
@@ -128,6 +128,7 @@ impl Irreversible for Unhide {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
         let id = event_id(&self.id)?;
         Ok(Preview::of(format!("shows the event {id} and its reposts again"))
+            .on_replicas(counter)
             .events(counter.stored(&[id]).await?)
             .note("streams that have withheld them send them to their relays"))
     }

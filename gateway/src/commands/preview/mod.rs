@@ -70,6 +70,15 @@ impl Preview {
             .note_if(events.private > 0, files)
     }
 
+    /// For a decision that other replicas obey.
+    #[must_use]
+    pub fn on_replicas(mut self, gateway: &Context) -> Self {
+        if gateway.store.is_replica() && !self.action.is_empty() {
+            self.action += ", on all replicas";
+        }
+        self
+    }
+
     #[must_use]
     pub fn events(self, events: EventCount) -> Self {
         Self { events: Some(events), ..self }

@@ -1,14 +1,15 @@
 //! Indexes the notes that name files, in the transaction that stores, holds or removes them.
 
 use nostr_gateway_pipeline::{
-    LogEntry, Origin, PendingReview, StoreError,
+    Audience, LogEntry, Origin, PendingReview, StoreError,
     files::{FileHash, has_web_link, named_by},
+    origin::is_from_replica,
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension};
 
 use super::{execute, topic};
-use crate::{Store, event_rows, memory::topic_versions::ChangeTracker, review_queue};
+use crate::{Store, event_rows, memory::topic_versions::ChangeTracker, replicas, review_queue};
 
 /// The value of `files` in the table `state` when all notes are indexed.
 const COMPLETE: i64 = i64::MAX;
@@ -27,11 +28,17 @@ struct Note<'a> {
 pub(crate) fn add_stored(
     connection: &Connection,
     changed: &ChangeTracker,
+    replica_topics: &[TopicName],
     entries: &[LogEntry],
 ) -> rusqlite::Result<()> {
     for LogEntry { event, topic, reach, origin, .. } in entries {
+        // All clients read the files of replicas, so only a public note shares one with them.
         if let Some(topic) = topic
-            && reach.audience.is_private()
+            && if replica_topics.contains(topic) {
+                matches!(reach.audience, Audience::Public | Audience::Private)
+            } else {
+                reach.audience.is_private()
+            }
         {
             add(connection, changed, &Note { event, topic, origin, is_stored: true })?;
         }
@@ -77,7 +84,13 @@ fn add(connection: &Connection, changed: &ChangeTracker, note: &Note<'_>) -> rus
     let is_local = match Origin::of_log_name(origin) {
         // The notes of relays link public servers.
         Origin::Upstream { .. } => return Ok(()),
-        Origin::Client { .. } => true,
+        // A public topic brings strangers' notes, which name no file of this relay.
+        Origin::Gossip { topic: from, .. }
+            if from != **topic && replicas::has(connection, topic)? =>
+        {
+            return Ok(());
+        }
+        Origin::Client { .. } => !is_from_replica(origin),
         _ => false,
     };
     // A note in several topics uses one claim.

@@ -1,10 +1,18 @@
 //! Hides, shows and lists events for the operator's commands.
 
-use nostr_gateway_pipeline::{Audience, Placement, Seq, StoreError, hiding::Hide};
-use nostr_gateway_protocol::{Event, EventId, TopicName};
-use rusqlite::params;
+use std::collections::BTreeSet;
 
-use crate::{Store, audience, event_rows};
+use nostr_gateway_pipeline::{
+    Audience, Placement, Seq, StoreError, hiding::Hide, replicas::DecisionList,
+};
+use nostr_gateway_protocol::{Event, EventId, TopicName};
+use rusqlite::{Connection, params};
+
+use crate::{
+    Store, audience, event_rows,
+    memory::topic_versions::ChangeTracker,
+    replicas::{self, decisions},
+};
 
 /// Selects by topic and plugin, each of which may be null. What is hidden everywhere is also hidden in its topics.
 const MATCHING: &str = "FROM hidden WHERE (?2 IS NULL OR plugin = ?2) \
@@ -26,6 +34,48 @@ pub struct HiddenPage {
     pub total: u64,
     /// Where the next page begins.
     pub next: Option<Seq>,
+}
+
+/// Returns whether the decision is new.
+pub(crate) fn hide(connection: &Connection, id: EventId, hide: &Hide) -> rusqlite::Result<bool> {
+    let mut author = None;
+    if let Some(row) = event_rows::row_of(connection, &id)? {
+        super::add(connection, row, hide)?;
+        author = Some(event_rows::read_event(connection, row)?.pubkey);
+    }
+    super::by_id::save(connection, id, author, hide)
+}
+
+/// Returns how many decisions it has ended.
+pub(crate) fn unhide(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: EventId,
+) -> rusqlite::Result<u64> {
+    let mut ended = connection.execute("DELETE FROM hidden_ids WHERE id = ?1", [id.0])? as u64;
+    if let Some(row) = event_rows::row_of(connection, &id)? {
+        connection.execute(
+            "INSERT OR IGNORE INTO unhidden \
+             SELECT event FROM hidden WHERE event = ?1 AND plugin <> ''",
+            [row],
+        )?;
+        ended += super::end(connection, changed, "event = ?1", [row])?;
+    }
+    Ok(ended)
+}
+
+/// Records a decision for replicas, unless it is about a private event.
+fn share(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: EventId,
+    item: &str,
+    reason: Option<&str>,
+) -> rusqlite::Result<()> {
+    match event_rows::row_of(connection, &id)? {
+        Some(row) if replicas::is_private(connection, row)? => Ok(()),
+        _ => decisions::record(connection, changed, DecisionList::Hidden, item, reason),
+    }
 }
 
 impl Store {
@@ -52,17 +102,12 @@ impl Store {
     ///
     /// # Errors
     /// When the database cannot be written.
-    pub fn hide_event(&self, id: EventId, hide: Hide) -> Result<bool, StoreError> {
+    pub fn hide_event(&self, id: EventId, decision: Hide) -> Result<bool, StoreError> {
         *self.memory.has_hidden_ids.lock() = Some(true);
-        let added = self.write_hidden(move |connection, _| {
-            let mut author = None;
-            if let Some(row) = event_rows::row_of(connection, &id)? {
-                super::add(connection, row, &hide)?;
-                author = Some(event_rows::read_event(connection, row)?.pubkey);
-            }
-
-            let is_new = super::by_id::save(connection, id, author, &hide)?;
-            Ok(is_new.into())
+        let added = self.write_hidden(move |connection, changed| {
+            let item = decisions::hidden_item(&id, decision.topic.as_ref());
+            share(connection, changed, id, &item, Some(&decision.reason))?;
+            Ok(hide(connection, id, &decision)?.into())
         })?;
 
         self.update_reposts(id)?;
@@ -76,18 +121,11 @@ impl Store {
     /// When the database cannot be written.
     pub fn unhide_event(&self, id: EventId) -> Result<bool, StoreError> {
         let removed = self.write_hidden(move |connection, changed| {
-            let mut ended =
-                connection.execute("DELETE FROM hidden_ids WHERE id = ?1", [id.0])? as u64;
-            if let Some(row) = event_rows::row_of(connection, &id)? {
-                connection.execute(
-                    "INSERT OR IGNORE INTO unhidden \
-                     SELECT event FROM hidden WHERE event = ?1 AND plugin <> ''",
-                    [row],
-                )?;
-                ended += super::end(connection, changed, "event = ?1", [row])?;
+            let hides = decisions::hides_of(connection, &id)?.into_iter().map(|(item, _)| item);
+            for item in BTreeSet::from_iter(hides.chain([decisions::hidden_item(&id, None)])) {
+                share(connection, changed, id, &item, None)?;
             }
-
-            Ok(ended)
+            unhide(connection, changed, id)
         })?;
 
         self.update_reposts(id)?;

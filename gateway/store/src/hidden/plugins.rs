@@ -146,7 +146,7 @@ impl HidingStore for Store {
 
 impl Store {
     /// Runs a change in the writer, and waits for its commit.
-    pub(super) fn write_hidden(
+    pub(crate) fn write_hidden(
         &self,
         change: impl Fn(&Connection, &ChangeTracker) -> rusqlite::Result<u64> + Send + 'static,
     ) -> Result<u64, StoreError> {

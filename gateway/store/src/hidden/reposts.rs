@@ -64,7 +64,7 @@ impl Store {
     }
 
     /// Applies the saved decisions about an event to its stored reposts. Blocks.
-    pub(super) fn update_reposts(&self, id: EventId) -> Result<(), StoreError> {
+    pub(crate) fn update_reposts(&self, id: EventId) -> Result<(), StoreError> {
         let reposts = self.reposts_of(id)?;
         let memory = self.memory.clone();
         let updated = self.write_hidden(move |connection, changed| {

@@ -38,7 +38,7 @@ pub(super) fn may_exist(database: &Connection, class: Class) -> rusqlite::Result
             Ok(accounts::all(database)?.iter().any(|used| used.account.pool.class() == class))
         }
         Class::Streamed => database
-            .prepare_cached("SELECT 1 FROM origins WHERE name GLOB 'upstream/*'")?
+            .prepare_cached("SELECT 1 FROM origins WHERE name GLOB 'upstream/*' OR name GLOB 'replica/upstream/*'")?
             .exists([]),
         Class::Kept => Ok(true),
     }

@@ -49,6 +49,10 @@ pub(super) struct MemoryIndex {
     pub next_retry: AtomicU64,
     /// Whether the table `hidden_ids` may have rows; `None` until the writer has looked.
     pub has_hidden_ids: Mutex<Option<bool>>,
+    /// The topics to which the writer adds every event that replicas get.
+    pub replica_topics: parking_lot::RwLock<Vec<nostr_gateway_protocol::TopicName>>,
+    /// Notified after a commit that has saved a decision of the operator.
+    pub decision_changes: tokio::sync::watch::Sender<()>,
     pub senders: LiveProgress,
     pub newest: Newest,
     pub authors: AuthorNumbers,

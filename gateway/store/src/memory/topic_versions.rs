@@ -44,6 +44,10 @@ pub(crate) struct ChangeTracker {
     pub must_sync: Cell<bool>,
     /// Clients may show an event that they would no longer get, or lack one that is no longer hidden.
     pub has_withdrawn: Cell<bool>,
+    /// The table `decisions` has changed.
+    pub has_decided: Cell<bool>,
+    /// The request that is being applied does not reach the replicas, so they need the ids that it removes.
+    pub is_request_private: Cell<bool>,
     /// The rows and places of the decisions to hide that the current command has deleted.
     pub ended_hides: RefCell<Vec<(i64, String)>>,
 }
@@ -121,6 +125,8 @@ impl ChangeTracker {
         self.authors_removed.take();
         self.must_sync.take();
         self.has_withdrawn.take();
+        self.has_decided.take();
+        self.is_request_private.take();
         self.ended_hides.take();
     }
 }

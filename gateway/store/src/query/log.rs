@@ -137,7 +137,7 @@ fn log_entry(
         reach.previous = Previous::Hidden { first: position.1.cast_unsigned(), shown_in };
     } else if audience == Audience::Private || audience::became_public_at(value, seq) {
         reach.previous = Previous::Private(topics_before(connection, row, &event)?);
-    } else if matches!(audience, Audience::Local(_)) {
+    } else if matches!(audience, Audience::Local(_)) && topic.is_none() {
         reach.previous = Previous::Private(Vec::new());
     } else {
         reach.previous = if released.is_some() { Previous::Local } else { Previous::Same };

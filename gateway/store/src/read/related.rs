@@ -15,7 +15,9 @@ use crate::{
     Store, audience, deletion_targets, discarded, event_rows,
     memory::{MemoryIndex, bloom::prefix},
     owners::deferred_sharing,
-    removed_private, review_queue, versions,
+    removed_private,
+    replicas::IS_REPLICA_TOPIC,
+    review_queue, versions,
 };
 
 impl Store {
@@ -198,13 +200,13 @@ fn affected(
 
 /// All events of an author as one: their topics, and public if any is.
 fn of_author(connection: &Connection, author: u32) -> rusqlite::Result<Placement> {
-    let mut statement = connection.prepare_cached(
+    let mut statement = connection.prepare_cached(&format!(
         "SELECT name FROM topics WHERE EXISTS (SELECT 1 \
          FROM events INDEXED BY events_by_author \
          JOIN memberships ON memberships.topic = topics.topic \
          AND memberships.created_at = events.created_at AND memberships.event = events.row \
-         WHERE events.author = ?1)",
-    )?;
+         WHERE events.author = ?1 AND (audience IN (1, -1) OR NOT {IS_REPLICA_TOPIC}))"
+    ))?;
     let mut topics = Vec::new();
     for name in statement.query_map([author], |row| row.get::<_, String>(0))? {
         topics.extend(TopicName::new(&name?).ok());

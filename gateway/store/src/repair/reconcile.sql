@@ -63,6 +63,9 @@ INSERT OR IGNORE INTO private_topics (name, joined_at, state, peers, seen, is_le
     JOIN events ON events.row = memberships.event
     WHERE audience IN (1, -1) AND 'private_topics' IN (SELECT name FROM repair_damaged);
 
+-- Events and decisions may be lost, so all are offered to replicas, and fetched from them, again.
+UPDATE state SET value = 0 WHERE name GLOB 'replicas/*' OR name GLOB 'decisions/*';
+
 -- The marks of a mailbox may name log entries that are lost now, and whose numbers are used again.
 UPDATE private_topics SET details = json_remove(details, '$.mailbox.progress') WHERE json_valid(details);
 
@@ -76,7 +79,8 @@ INSERT OR IGNORE INTO repair_doubtful
 INSERT OR IGNORE INTO repair_doubtful
     SELECT row FROM private_topics JOIN topics USING (name) JOIN memberships USING (topic)
     JOIN events ON events.row = memberships.event
-    WHERE state = x'' AND (audience = 1 OR audience < 0);
+    WHERE state = x'' AND (audience = 1 OR audience < 0)
+        AND NOT (audience <= -10 AND 'replicas/' || topics.topic IN (SELECT name FROM state AS marks));
 INSERT OR IGNORE INTO repair_doubtful
     SELECT row FROM events WHERE audience IN (1, -1) AND row NOT IN (SELECT event FROM memberships);
 

@@ -1,6 +1,7 @@
 //! The transactions of the writer: all changes of the event tables.
 
 mod memberships;
+mod replicas;
 mod shown_again;
 
 use std::sync::atomic::Ordering;
@@ -9,6 +10,7 @@ use nostr_gateway_pipeline::{
     Audience, DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome,
     budget::{self, Account},
     refetch::RefusedSpans,
+    replicas::DecisionList,
 };
 use nostr_gateway_protocol::{Event, EventId, kinds, lists};
 use rusqlite::{Connection, TransactionBehavior, params};
@@ -32,6 +34,7 @@ use crate::{
     open,
     owners::{deferred_sharing, list_versions, unfetched},
     refetch,
+    replicas::decisions,
     sending::remembered,
     tables::unconfirmed_events,
     tag_index::{TagIndex, TagWriter},
@@ -91,6 +94,12 @@ impl Writer<'_> {
                     let first = commit.entries.len();
                     remembered::before_write(&transaction, write)?;
                     let committed = self.apply(&transaction, write, &mut commit.entries)?;
+                    self.update_replica_topics(
+                        &transaction,
+                        write,
+                        committed,
+                        &mut commit.entries,
+                    )?;
                     hidden::apply(
                         &transaction,
                         self.memory,
@@ -101,6 +110,7 @@ impl Writer<'_> {
                     files::notes::add_stored(
                         &transaction,
                         &self.changed,
+                        &self.memory.replica_topics.read(),
                         &commit.entries[first..],
                     )?;
                     deletion_requests::equalize_timing(&transaction, write, committed)?;
@@ -173,6 +183,9 @@ impl Writer<'_> {
         if self.changed.has_lifted_rule.take() {
             retries.refetch.wake_sources();
         }
+        if self.changed.has_decided.take() {
+            self.memory.decision_changes.send_replace(());
+        }
         if self.changed.has_revoked.take() {
             retries.next_generation();
         }
@@ -243,7 +256,10 @@ impl Writer<'_> {
                 self.record_discarded(connection, write, DiscardReason::Removed)?;
                 return Ok(WriteOutcome::Removed);
             }
-            discarded::forget_removed(connection, event)?;
+            if discarded::forget_removed(connection, &event.id)? {
+                let id = event.id.to_string();
+                decisions::record(connection, &self.changed, DecisionList::Deleted, &id, None)?;
+            }
         }
         if !unconfirmed_events::end_review(connection, write)? {
             return Ok(WriteOutcome::Duplicate);
@@ -300,6 +316,7 @@ impl Writer<'_> {
             account.and_then(|account| self.memory.budgets.account_for(&event.pubkey, account));
         let evicted_with = account.as_ref().map(|_| row);
         // Applied before the request itself has a row.
+        self.changed.is_request_private.set(self.is_kept_from_replicas(write));
         match event.kind {
             kinds::DELETION => {
                 let gone = |id: &EventId| self.memory.ids.insert(prefix(&id.0));
@@ -319,6 +336,7 @@ impl Writer<'_> {
             }
             _ => {}
         }
+        self.changed.is_request_private.set(false);
 
         let first = placement.topics.first();
         self.insert(connection, row, author, write, account.as_ref())?;
@@ -333,7 +351,7 @@ impl Writer<'_> {
                 parties: deletion_targets::other_parties(connection, event, placement.audience)?,
                 ..Reach::first(placement.audience)
             },
-            origin: write.origin.log_name().into(),
+            origin: write.log_name().into(),
         });
         if let Some(topic) = first {
             self.add_membership(connection, row, event, topic)?;
@@ -389,7 +407,8 @@ impl Writer<'_> {
         why: DiscardReason,
     ) -> rusqlite::Result<()> {
         let is_private = write.placement.audience.is_private();
-        for topic in &write.placement.topics {
+        let of_replicas = write.copy.as_ref().and(write.origin.topic());
+        for topic in write.placement.topics.iter().chain(of_replicas) {
             let topic = self.topics.get_or_insert(connection, topic.as_str())?;
             discarded::add(connection, &self.changed, topic, &write.event, is_private, why)?;
         }
@@ -440,7 +459,7 @@ impl Writer<'_> {
             Some(name) => Some(self.topics.get_or_insert(connection, name.as_str())?),
             None => None,
         };
-        let origin = self.origins.get_or_insert(connection, &write.origin.log_name())?;
+        let origin = self.origins.get_or_insert(connection, &write.log_name())?;
         let account = account.map(|account| accounts::id(connection, account)).transpose()?;
         let cost = account.map(|_| u32::try_from(budget::cost(event)).unwrap_or(u32::MAX));
         if let Some((account, cost)) = account.zip(cost) {

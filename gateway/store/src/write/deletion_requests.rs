@@ -187,6 +187,7 @@ pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Resul
         vanish: false,
         in_flight: *in_flight,
         origin: origin.clone(),
+        copy: None,
         // The original write sends the reply.
         done: Box::new(drop),
     }))

@@ -1,6 +1,8 @@
 //! Removes events that were replaced, deleted, banned or evicted, or whose author vanished.
 
-use nostr_gateway_pipeline::{DiscardReason, Removal, budget::Pool, refetch::Rule};
+use nostr_gateway_pipeline::{
+    DiscardReason, Removal, budget::Pool, refetch::Rule, replicas::DecisionList,
+};
 use nostr_gateway_protocol::{EventId, PublicKey, kinds};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, params};
@@ -12,7 +14,7 @@ use crate::{
     expired_versions, files, hidden,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
-    removed_private, review_queue,
+    removed_private, replicas, review_queue,
     sending::{dropped, remembered},
     tag_index::{self, TagIndex},
     tag_keys::tag_key,
@@ -70,6 +72,11 @@ pub(crate) fn remove_row(
         let topic = topic?;
         changed.topic(topic);
         changed.totals.remove(topic, event.kind, json.len());
+        if let Some(list) = list_for_replicas(changed, why)
+            && replicas::is_replica_topic(connection, topic)?
+        {
+            replicas::decisions::record_removal(connection, changed, list, &event.id)?;
+        }
     }
     connection.prepare_cached("DELETE FROM events WHERE row = ?1")?.execute([row])?;
     if event.identifier().is_some() {
@@ -94,6 +101,17 @@ pub(crate) fn remove_row(
         changed.authors_of_removed.borrow_mut().push(event.pubkey);
     }
     Ok(true)
+}
+
+/// The list by which replicas learn of a removal whose cause they may never see. A ban may end while one is away.
+fn list_for_replicas(changed: &ChangeTracker, why: DiscardReason) -> Option<DecisionList> {
+    match why {
+        DiscardReason::Banned => Some(DecisionList::Withdrawn),
+        DiscardReason::Deleted | DiscardReason::Vanished if changed.is_request_private.get() => {
+            Some(DecisionList::Deleted)
+        }
+        _ => None,
+    }
 }
 
 /// Removes the events that an operator selected, also from the queues in which they wait.
@@ -131,8 +149,15 @@ fn remove_selected(
             let mut removed = 0;
             for id in ids {
                 let mut was_here = review_queue::remove_deleted(connection, changed, id)?;
+                let mut is_private = false;
                 if let Some(found) = event_rows::row_of(connection, id)? {
+                    is_private = replicas::is_private(connection, found)?;
                     was_here |= remove_row(connection, changed, found, DiscardReason::Removed)?;
+                }
+
+                if was_here && !is_private {
+                    let list = DecisionList::Deleted;
+                    replicas::decisions::record_removal(connection, changed, list, id)?;
                 }
                 removed += u64::from(was_here);
             }

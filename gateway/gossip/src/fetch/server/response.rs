@@ -11,7 +11,7 @@ use iroh::{
     EndpointId,
     endpoint::{RecvStream, SendStream},
 };
-use nostr_gateway_pipeline::{Seq, StoreError};
+use nostr_gateway_pipeline::{Seq, StoreError, replicas::ReplicaCopy};
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
@@ -75,7 +75,7 @@ impl Shared {
             let mut head = self.reader.head();
             let seen = *head.borrow_and_update();
             let chunk = if taken { CHUNK_TAKEN } else { CHUNK };
-            self.send_known(&mut answer, topic, &ids, chunk).await?;
+            self.send_known(&mut answer, (topic, peer), &ids, chunk).await?;
             let missing = answer.missing(&ids);
             if answer.room > 0 && !missing.is_empty() {
                 let gone = self.reader.discarded_ids(topic.clone(), missing.clone()).await;
@@ -89,7 +89,7 @@ impl Shared {
                     let gone: HashSet<_> = gone.map(|(_, id)| *id).collect();
                     let late: Vec<_> =
                         missing.into_iter().filter(|id| !gone.contains(id)).collect();
-                    self.send_when_stored(&mut answer, topic, &late, head, seen).await?;
+                    self.send_when_stored(&mut answer, (topic, peer), &late, head, seen).await?;
                 } else if let Some(topic_sync) = self.sync_context.topic(topic) {
                     // The peer discarded these events itself and told us so, but has forgotten it.
                     let echoed = topic_sync.gone_at(peer, &missing);
@@ -114,7 +114,7 @@ impl Shared {
     async fn send_known(
         &self,
         answer: &mut ResponseWriter<'_>,
-        topic: &TopicName,
+        (topic, peer): (&TopicName, EndpointId),
         ids: &[EventId],
         chunk: usize,
     ) -> Result<(), WireError> {
@@ -133,9 +133,13 @@ impl Shared {
                 }
             };
             let now = unix_now();
-            for event in found {
-                let json = event.json();
+            for (event, copy) in found {
+                let with_field = copy.as_ref().map(|copy| copy.attached_to(&event));
+                let json = with_field.as_deref().unwrap_or(event.json());
+                let is_only_for_replicas =
+                    copy.is_some_and(|copy| copy.is_only_for_replicas(&event));
                 if json.len() > answer.longest
+                    || is_only_for_replicas && !self.is_replica(topic, &peer)
                     || self.private.way_out(topic).bars_transfer(&event, now).is_some()
                 {
                     answer.too_long.push((event.created_at, event.id));
@@ -147,19 +151,34 @@ impl Shared {
         answer.flush().await
     }
 
-    /// Reads the topic's events with these ids, including its expired versions.
+    fn is_replica(&self, topic: &TopicName, peer: &EndpointId) -> bool {
+        let topic_sync = self.sync_context.topic(topic);
+        topic_sync.is_some_and(|own| own.replicas.as_ref().is_some_and(|all| all.is_replica(peer)))
+    }
+
+    /// Reads the topic's events with these ids, including its expired versions. In a topic of replicas, each comes
+    /// with how it is stored here.
     async fn read(
         &self,
         topic: &TopicName,
         ids: &[EventId],
-    ) -> Result<Vec<Arc<Event>>, StoreError> {
-        let mut found = self.reader.fetch(topic.clone(), ids.to_vec()).await?;
-        if found.len() < ids.len() {
-            let mut expired = self.reader.expired_versions(topic.clone(), ids.to_vec()).await?;
-            // A ban removes only stored events.
-            expired.retain(|event| !self.sync_context.start.ingest.is_banned(event));
-            found.extend(expired.into_iter().map(Arc::new));
+    ) -> Result<Vec<(Arc<Event>, Option<ReplicaCopy>)>, StoreError> {
+        let mut found = Vec::new();
+        if let Some(services) = self.sync_context.replica_services(topic) {
+            let copies = services.reader.copies(topic.clone(), ids.to_vec()).await?;
+            found.extend(copies.into_iter().map(|(event, copy)| (event, Some(copy))));
+        } else {
+            let stored = self.reader.fetch(topic.clone(), ids.to_vec()).await?;
+            found.extend(stored.into_iter().map(|event| (event, None)));
+            if found.len() < ids.len() {
+                let expired = self.reader.expired_versions(topic.clone(), ids.to_vec()).await?;
+                found.extend(expired.into_iter().map(|event| (Arc::new(event), None)));
+            }
         }
+
+        // A ban removes only stored events.
+        let (ingest, now) = (&self.sync_context.start.ingest, unix_now());
+        found.retain(|(event, _)| !(event.is_expired_version(now) && ingest.is_banned(event)));
         Ok(found)
     }
 
@@ -168,7 +187,7 @@ impl Shared {
     async fn send_when_stored(
         &self,
         answer: &mut ResponseWriter<'_>,
-        topic: &TopicName,
+        (topic, peer): (&TopicName, EndpointId),
         ids: &[EventId],
         mut head: watch::Receiver<Seq>,
         mut seen: Seq,
@@ -188,15 +207,18 @@ impl Shared {
             // Commits come in quick succession, so do not check after each.
             tokio::time::sleep(POLL_INTERVAL).await;
             let newest = *head.borrow_and_update();
-            let Some(entries) = self.reader.recent_log_after(seen) else {
-                // The log in memory does not go back far enough: read the store, but only a few times.
+            let is_for_replicas = self.private.is_for_replicas(topic);
+            let Some(entries) = self.reader.recent_log_after(seen).filter(|_| !is_for_replicas)
+            else {
+                // The log in memory does not go back far enough, or lacks what a replica must know: read the store,
+                // but only a few times.
                 if reads_left == 0 {
                     return Ok(());
                 }
                 reads_left -= 1;
                 seen = newest;
                 let missing: Vec<_> = missing.into_iter().collect();
-                self.send_known(answer, topic, &missing, CHUNK).await?;
+                self.send_known(answer, (topic, peer), &missing, CHUNK).await?;
                 continue;
             };
             seen = entries.last().map_or(newest, |entry| entry.seq.max(newest));

@@ -123,6 +123,13 @@ impl TopicMailbox {
         let way_out = self.topic.topics.way_out(name);
         let now = unix_now();
         events.retain(|event| way_out.bars(event, now).is_none());
+
+        // A letter has no field for the audience.
+        if let Some(replicas) = self.services.sync.replica_services(name) {
+            let mut copies = replicas.reader.copies(name.clone(), draft.ids().to_vec()).await?;
+            copies.retain(|(event, copy)| copy.is_only_for_replicas(event));
+            events.retain(|event| copies.iter().all(|(withheld, _)| withheld.id != event.id));
+        }
         self.with(|machine, context| machine.on_loaded(draft, events, context));
         Ok(())
     }

@@ -40,7 +40,7 @@ impl Writer<'_> {
         match (present.audience, wanted.audience) {
             (Audience::Local(reason), Audience::Public) if reason != LocalReason::Waiting => {
                 // It becomes what it would be if this write had come first. A log entry tells the streams.
-                let origin = self.origins.get_or_insert(connection, &write.origin.log_name())?;
+                let origin = self.origins.get_or_insert(connection, &write.log_name())?;
                 let sql = "UPDATE events SET origin = ?2, audience = 0 WHERE row = ?1";
                 connection.prepare_cached(sql)?.execute((row, origin))?;
                 let reach = Reach::after(Previous::Local, Audience::Public);
@@ -120,7 +120,7 @@ impl Writer<'_> {
 
     /// Appends a log entry for a stored event that was added to a topic or became public. Returns its sequence
     /// number.
-    fn append_join_entry(
+    pub(super) fn append_join_entry(
         &mut self,
         connection: &Connection,
         row: i64,
@@ -129,7 +129,7 @@ impl Writer<'_> {
         reach: Reach,
         entries: &mut Vec<LogEntry>,
     ) -> rusqlite::Result<Seq> {
-        let origin = write.origin.log_name();
+        let origin = write.log_name();
         let prefix = if reach.previous == Previous::Local { RELEASED } else { "" };
         let seq = self.append_join(connection, row, topic, &format!("{prefix}{origin}"))?;
         entries.push(LogEntry {

@@ -1,0 +1,205 @@
+//! Concludes whether a replica has caught up. It has no clock and no I/O.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use iroh::EndpointId;
+use nostr_gateway_pipeline::replicas::SharedSettings;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// After a start, a replica waits this long for one that is further, before it serves what it has.
+pub const WAIT_FOR_OTHERS: Duration = Duration::from_secs(15);
+/// After a fetch of at least this many events, the next range probably lacks some, too.
+const MANY_EVENTS: usize = 100;
+/// The time that comparing that range may take.
+const NEXT_RANGE_TIME: Duration = Duration::from_secs(5);
+
+/// How far a replica is behind. The least is best.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Lag {
+    #[default]
+    None,
+    /// It has started, and has not compared all its events yet.
+    Unknown,
+    /// It lacks at least so many events.
+    Missing(usize),
+}
+
+/// The stream from a neighbor.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Link {
+    /// It is not open, or has not brought all decisions yet.
+    #[default]
+    Pending,
+    Current,
+    /// The neighbor runs 0.4.0 or older, or has not marked the topic.
+    Refused,
+}
+
+#[derive(Debug, Default)]
+pub struct Neighbor {
+    pub link: Link,
+    /// It has accepted the last stream that reached it.
+    pub is_replica: bool,
+    /// As it reports them.
+    pub lag: Lag,
+    pub settings: Option<SharedSettings>,
+    /// A reconciliation has ended since the follower last saw this, and whether it has covered all time.
+    pub reconciled: Option<bool>,
+    /// Since the stream was opened, this gateway has got all that the neighbor had.
+    pub is_caught_up: bool,
+    /// The events that reconciliations are fetching from it.
+    pub missing: usize,
+    /// The size and the end of the last large fetch.
+    last_fetch: Option<(usize, Instant)>,
+}
+
+impl Neighbor {
+    pub fn end_fetch(&mut self, events: usize, now: Instant) {
+        self.missing = self.missing.saturating_sub(events);
+        if events >= MANY_EVENTS {
+            self.last_fetch = Some((events, now));
+        }
+    }
+
+    /// What later reconciliations fetch is the lag of ordinary load, and does not count.
+    fn missing_at(&self, now: Instant) -> usize {
+        let recent = self.last_fetch.filter(|(_, at)| now < *at + NEXT_RANGE_TIME);
+        if self.is_caught_up { 0 } else { self.missing.max(recent.map_or(0, |(events, _)| events)) }
+    }
+}
+
+#[derive(Debug)]
+pub struct Progress {
+    pub neighbors: BTreeMap<EndpointId, Neighbor>,
+    /// It has neither caught up since its start, nor found that it is alone.
+    is_starting: bool,
+    /// Since when it has neighbors, or has none.
+    pub since: Instant,
+}
+
+impl Progress {
+    pub fn new(now: Instant) -> Self {
+        Self { neighbors: BTreeMap::new(), is_starting: true, since: now }
+    }
+
+    /// Takes the present neighbors. `others` is the number of other members, and `None` until one has admitted this
+    /// gateway.
+    pub fn update(&mut self, neighbors: &[EndpointId], others: Option<usize>, now: Instant) {
+        if self.neighbors.is_empty() != neighbors.is_empty() {
+            self.since = now;
+        }
+        self.neighbors.retain(|peer, _| neighbors.contains(peer));
+        for peer in neighbors {
+            self.neighbors.entry(*peer).or_default();
+        }
+
+        let all = || self.neighbors.values();
+        let has_ended = match others {
+            None => false,
+            Some(0) => true,
+            Some(_) if neighbors.is_empty() => now >= self.since + WAIT_FOR_OTHERS,
+            Some(_) => {
+                all().all(|neighbor| neighbor.is_caught_up)
+                    || all().any(|neighbor| neighbor.is_caught_up && neighbor.lag == Lag::None)
+            }
+        };
+        self.is_starting &= !has_ended;
+    }
+
+    pub fn lag(&self, now: Instant) -> Lag {
+        match self.neighbors.values().map(|neighbor| neighbor.missing_at(now)).max() {
+            Some(events @ 1..) => Lag::Missing(events),
+            _ if self.is_starting => Lag::Unknown,
+            _ => Lag::None,
+        }
+    }
+
+    /// Whether clients are better served by another replica. If all are behind, the one that lacks least serves them.
+    pub fn is_catching_up(&self, me: EndpointId, now: Instant) -> bool {
+        let own = self.lag(now);
+        if own == Lag::None {
+            return false;
+        }
+        if self.is_starting && (self.neighbors.is_empty() || now < self.since + WAIT_FOR_OTHERS) {
+            return true;
+        }
+        self.neighbors.iter().any(|(peer, neighbor)| (neighbor.lag, *peer) < (own, me))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn ids() -> [EndpointId; 2] {
+        let mut ids = [1, 2].map(|seed| iroh::SecretKey::from_bytes(&[seed; 32]).public());
+        ids.sort();
+        ids
+    }
+
+    /// A replica that has run alone, and then gets a neighbor.
+    fn running(peer: EndpointId, now: Instant) -> Progress {
+        let mut progress = Progress::new(now);
+        progress.update(&[], Some(0), now);
+        progress.update(&[peer], Some(1), now);
+        progress
+    }
+
+    #[test]
+    fn a_start_ends_with_a_whole_reconciliation_or_after_a_time_alone() {
+        let ([me, peer], start) = (ids(), Instant::now());
+        for (others, has_neighbor, is_caught_up, seconds, expected) in [
+            (Some(0), false, false, 0, false),
+            (Some(1), false, false, 14, true),
+            (Some(1), false, false, 15, false),
+            (None, false, false, 600, true),
+            (Some(1), true, false, 600, true),
+            (Some(1), true, true, 0, false),
+        ] {
+            let neighbors = Vec::from_iter(has_neighbor.then_some(peer));
+            let mut progress = Progress::new(start);
+            progress.update(&neighbors, others, start);
+            progress.neighbors.values_mut().for_each(|one| one.is_caught_up = is_caught_up);
+
+            let now = start + SECOND * seconds;
+            progress.update(&neighbors, others, now);
+            let row = (others, has_neighbor, is_caught_up, seconds);
+            assert_eq!(progress.is_catching_up(me, now), expected, "{row:?}");
+        }
+    }
+
+    #[test]
+    fn after_a_partition_the_replica_that_lacks_least_goes_on_serving() {
+        let ([lower, higher], now) = (ids(), Instant::now());
+        for (me, peer, missing, lag_of_peer, expected) in [
+            (lower, higher, 0, Lag::None, false),
+            (lower, higher, 5, Lag::None, true),
+            (higher, lower, 5, Lag::Missing(900), false),
+            (lower, higher, 900, Lag::Missing(5), true),
+            (lower, higher, 5, Lag::Missing(5), false),
+            (higher, lower, 5, Lag::Missing(5), true),
+        ] {
+            let mut progress = running(peer, now);
+            let neighbor = progress.neighbors.get_mut(&peer).unwrap();
+            (neighbor.missing, neighbor.lag) = (missing, lag_of_peer);
+            assert_eq!(progress.is_catching_up(me, now), expected, "{missing}, {lag_of_peer:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_reconciliation_counts_and_so_does_the_time_between_its_ranges() {
+        let ([me, peer], now) = (ids(), Instant::now());
+        let mut progress = running(peer, now);
+        progress.neighbors.get_mut(&peer).unwrap().end_fetch(50_000, now);
+        assert!(progress.is_catching_up(me, now + SECOND));
+        assert!(!progress.is_catching_up(me, now + NEXT_RANGE_TIME));
+
+        let neighbor = progress.neighbors.get_mut(&peer).unwrap();
+        (neighbor.is_caught_up, neighbor.missing) = (true, 50_000);
+        assert!(!progress.is_catching_up(me, now));
+    }
+}

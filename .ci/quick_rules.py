@@ -19,7 +19,7 @@ COMMANDS = "bad_start control json_replies settings"
 
 GOSSIP = """ask_* budgets conversations costs *discovery end_to_end expired_versions files_members *inbox *internet interop
     *load_and_faults mailbox::* malformed_peers nat obsolete_copies peer_bans private_* refusals_end
-    removals::* rooms several_machines sync* timing::sync timing::unread_neighbor topic_links"""
+    removals::* rooms several_machines::* sync* timing::sync timing::unread_neighbor topic_links"""
 PLUGINS = "*plugin* community hiding upstream_waiting"
 RELAY = """access auth bad_messages client_quirks count hosting_friends lifecycle management negentropy page personal_events
     phone proxies rate_limits read_access relay* rooms search setups sharing timing::fair_queries tls"""

@@ -27,6 +27,14 @@ eventually() {
   "$@"
 }
 
+# set_settings KEY VALUE...: the settings of a gateway that a guide begins with.
+set_settings() {
+  while [ $# -gt 0 ]; do
+    nostr-gateway config set "$1" "$2"
+    shift 2
+  done
+}
+
 # Ctrl-C in the terminal of each gateway that the guide has started.
 stop_gateways() {
   local pid

@@ -214,8 +214,9 @@ impl<'a> Startup<'a> {
             moderator: moderator.clone(),
             settings: replicas::Settings::new(
                 config,
-                local.private.rights().clone(),
                 local.plugins.clone(),
+                local.joined.clone(),
+                local.private.clone(),
             ),
         });
         Ok(Self {

@@ -173,7 +173,7 @@ enum Command {
     /// Covers clients, topics, relays and imports. The content of refused events is not kept. With or without
     /// a running gateway.
     Refused(refused::RefusedArgs),
-    /// Hide an event and its reposts from this gateway's clients, search and streams
+    /// Hide an event and its reposts from this relay's clients, search and streams
     ///
     /// It stays stored, and peers still get it. It need not be stored yet. Owners' events and reposts are never
     /// hidden. With or without a running gateway.
@@ -235,8 +235,8 @@ enum Command {
     Scan(Printed<Scan>),
     /// Permanently delete stored events
     ///
-    /// Includes events that are held for review or for a job. Other gateways and relays cannot bring them back; publishing or importing one again does. Copies
-    /// elsewhere are not deleted. With or without a running gateway. Exit code 2: not confirmed.
+    /// Includes events that are held for review or for a job. Other gateways and relays cannot bring them back; publishing or importing one again does. Replicas
+    /// delete them too; copies elsewhere stay. With or without a running gateway. Exit code 2: not confirmed.
     Delete(delete::DeleteArgs),
     /// Show what retention would remove, without removing it
     ///

@@ -23,6 +23,17 @@ pub fn of(config: &Config) -> Vec<String> {
                 ));
             }
         }
+
+        if config
+            .private_topic
+            .iter()
+            .any(|topic| topic.replicas && topic.name.as_str() == rule.topic)
+        {
+            warnings.push(format!(
+                "retention[{index}] removes nothing, because its topic is that of replicas; without `topic`, it \
+                 applies to the whole relay"
+            ));
+        }
     }
 
     for (index, _) in

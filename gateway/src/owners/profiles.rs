@@ -33,6 +33,7 @@ impl OwnerService {
             if is_from_client(&origin)
                 && context::has_context(event.kind)
                 && let Some(topic) = topic
+                && !self.setup.routing.private.is_for_replicas(&topic)
             {
                 authors.insert((event.pubkey, topic));
             }

@@ -30,8 +30,11 @@ pub struct Obedience {
 }
 
 fn is_about_stored_event(decision: &OperatorDecision) -> bool {
-    use DecisionList::{Deleted, Hidden, Withdrawn};
-    matches!(DecisionList::named(&decision.list), Some(Hidden | Deleted | Withdrawn))
+    use DecisionList::{Deleted, Hidden, RemovedVersions, Withdrawn};
+    matches!(
+        DecisionList::named(&decision.list),
+        Some(Hidden | Deleted | Withdrawn | RemovedVersions)
+    )
 }
 
 impl Obedience {
@@ -79,8 +82,8 @@ fn record(audit: &Audit, actor: Actor, applied: &[OperatorDecision]) {
             (Some(DecisionList::Hidden), None) => {
                 audit.record(actor, "unhide", json!({ "id": id }))
             }
-            (_, Some(_)) => deleted += 1,
-            (_, None) => {}
+            (Some(DecisionList::Deleted | DecisionList::Withdrawn), Some(_)) => deleted += 1,
+            _ => {}
         }
     }
 
@@ -96,6 +99,14 @@ impl ReplicaRules for Obedience {
 
     fn settings(&self) -> SharedSettings {
         self.settings.hashes()
+    }
+
+    fn is_new(&self) -> BoxFuture<'_, Result<bool, StoreError>> {
+        self.store.is_new_replica().boxed()
+    }
+
+    fn record_caught_up(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.store.record_caught_up().boxed()
     }
 }
 

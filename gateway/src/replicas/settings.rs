@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     config::Config,
-    pipeline::{Rights, replicas::SharedSettings, rights::AccessConfig},
+    pipeline::{JoinedTopics, PrivateTopics, replicas::SharedSettings, rights::AccessConfig},
     plugins::PluginChain,
     protocol::hex,
 };
@@ -15,12 +15,18 @@ use crate::{
 pub struct Settings {
     /// The values of those that change only with a restart.
     fixed: Vec<(&'static str, Value)>,
-    rights: Rights,
     plugins: Arc<PluginChain>,
+    joined: JoinedTopics,
+    private: PrivateTopics,
 }
 
 impl Settings {
-    pub fn new(config: &Config, rights: Rights, plugins: Arc<PluginChain>) -> Self {
+    pub fn new(
+        config: &Config,
+        plugins: Arc<PluginChain>,
+        joined: JoinedTopics,
+        private: PrivateTopics,
+    ) -> Self {
         let access = AccessConfig {
             pubkeys: sorted(config.access.pubkeys.clone()),
             ..config.access.clone()
@@ -28,15 +34,23 @@ impl Settings {
         let fixed = vec![
             ("[access]", json!(access)),
             ("[limits]", json!(config.limits)),
+            ("[[retention]]", json!(config.retention)),
             ("relay.admins", json!(sorted(config.relay.admins.clone()))),
             ("relay.url", json!(config.relay.urls().next())),
         ];
-        Self { fixed, rights, plugins }
+        Self { fixed, plugins, joined, private }
     }
 
     pub fn hashes(&self) -> SharedSettings {
-        let rights = self.rights.snapshot();
+        let rights = self.private.rights().snapshot();
+        let guests = rights.in_topics().filter_map(|(right, _)| right.topic().zip(right.key()));
+        let mut private = sorted(self.private.names());
+        private.retain(|topic| self.private.is_joined(topic));
+
         let changing = [
+            ("guests", json!(Vec::from_iter(guests))),
+            ("private topics", json!(private)),
+            ("public topics", json!(*self.joined.all())),
             ("owners", json!(rights.owners())),
             ("plugins", json!(self.plugins.effective_settings())),
         ];

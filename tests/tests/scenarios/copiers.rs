@@ -4,7 +4,7 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, eve
 use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::json;
 
-use crate::GATEWAY;
+use crate::{GATEWAY, several_machines::RELEASED_SETTINGS};
 
 type Header<'a> = (&'static str, &'a str);
 type Row = (&'static str, Event);
@@ -224,13 +224,9 @@ async fn sync_and_streams_copy_no_private_note_from_the_root() {
     assert_none(&wrong);
 }
 
-/// Starts a gateway with the settings for replicas that the manual prints.
+/// Starts a gateway with the settings for replicas that 0.4.0 has needed.
 async fn start_replica(is_isolated: bool) -> Gateway {
-    let docs = include_str!("../../../docs/reference/operating.md");
-    let (_, section) = docs.split_once("## More than one machine").unwrap();
-    let settings = section.split("```").nth(1).unwrap().strip_prefix("toml").unwrap();
-
-    let builder = builder("replica", is_isolated).table(settings);
+    let builder = builder("replica", is_isolated).table(RELEASED_SETTINGS);
     let gateway = builder.unset("topics", "join").unset("topics", "default").start().await;
     create(&gateway, "replicas").await;
     gateway

@@ -20,8 +20,9 @@ use crate::{GATEWAY, removals::support::waiting_in};
 /// limit of a relay, format 24 a downtime, format 25 an unconfirmed owner, format 26 a relay's latest posts and a
 /// lifted ban, format 27 an event of a stream that a job has refused, format 28 a second claim to the file,
 /// format 29 notes whose tags are only partly in the index, format 30 an expired version, format 31 an
-/// imported note that is kept back, format 32 a journal of what to fetch again, and format 33 an answer that waits.
-const FORMATS: RangeInclusive<u8> = 12..=33;
+/// imported note that is kept back, format 32 a journal of what to fetch again, format 33 an answer that waits,
+/// and format 34 a decision for replicas.
+const FORMATS: RangeInclusive<u8> = 12..=34;
 const IDS: &str = include_str!("../data/format-12-ids.txt");
 const FILE: &str = "/8f259a8c625819118e90e9ed098cf46359c2d7289bf28d19788e9f9939f61ea3";
 const ENDPOINT: &str = "d8202ec575a43fbdff095fa34aeaa4444c0127f63c9831d5a482cef0c64e932a";
@@ -74,6 +75,14 @@ async fn stored_events_get_their_audience() {
     }
 }
 
+fn decisions_for_replicas(data: &Path) -> usize {
+    let database = rusqlite::Connection::open(data.join("gateway.db")).unwrap();
+    database
+        .query_row("SELECT count(*) FROM decisions", [], |row| row.get::<_, u16>(0))
+        .unwrap()
+        .into()
+}
+
 #[tokio::test]
 async fn data_of_earlier_releases_opens_completely() {
     for format in FORMATS {
@@ -115,6 +124,11 @@ async fn data_of_earlier_releases_opens_completely() {
         let kept = gateway.command(&["upstream", "release", "--import", "--json"]).await.json();
         assert_eq!(kept["released"], since(31));
         assert_eq!(waiting_in(&gateway, "sharing").await.len(), since(33));
+        assert_eq!(
+            decisions_for_replicas(&gateway.data_dir()),
+            since(34),
+            "earlier ones stay local"
+        );
         if format == 21 {
             let is_released = async || exported(&gateway, "content").await.take("waits for a job");
             poll_until("the waiting event is released", REPLY_TIMEOUT, is_released).await;

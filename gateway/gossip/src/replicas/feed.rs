@@ -62,7 +62,9 @@ pub async fn serve(
         // During a pause, the follower may be a member that was removed.
         let (mut page, mut placements) =
             (DecisionPage { end: after, ..Default::default() }, vec![]);
+        let mut lag = None;
         if topic.is_confirmed() {
+            lag = Some(replicas.0.borrow().lag(Instant::now()));
             page = services.reader.decisions_after(after).await.map_err(io::Error::other)?;
             if !placed.is_empty() {
                 let items = services.reader.placement_items_of(placed);
@@ -75,7 +77,6 @@ pub async fn serve(
             decided.mark_changed();
         }
 
-        let lag = replicas.0.borrow().lag(Instant::now());
         let update = Update { page, placements, lag, settings: services.rules.settings() };
         wire::write(send, &update).await?;
     }

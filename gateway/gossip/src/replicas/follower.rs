@@ -44,6 +44,10 @@ pub async fn follow_neighbors(
         return;
     };
 
+    // A database that cannot be read is a problem of its own.
+    let mut is_new = services.rules.is_new().await.unwrap_or(false);
+    replicas.0.send_modify(|progress| progress.is_new = is_new);
+
     let mut followers: HashMap<EndpointId, OwnedTask<()>> = HashMap::new();
     let mut neighbor_count = topic_sync.state.count();
     loop {
@@ -51,6 +55,9 @@ pub async fn follow_neighbors(
         let others = topic.publishes_in().map(|_| topic.others().len());
         followers.retain(|peer, _| neighbors.contains(peer));
         replicas.0.send_modify(|progress| progress.update(&neighbors, others, Instant::now()));
+        if is_new && !replicas.0.borrow().is_starting {
+            is_new = services.rules.record_caught_up().await.is_err();
+        }
 
         for peer in neighbors {
             followers.entry(peer).or_insert_with(|| {
@@ -99,6 +106,7 @@ impl Follower {
 
             let Err(error) = ended;
             tracing::debug!(peer = %self.peer.fmt_short(), %error, "not following a replica");
+            self.replicas.change(self.peer, |neighbor| neighbor.lag = None);
             self.set_link(Link::Pending);
             sleep(RETRY_DELAY).await;
         }
@@ -147,17 +155,18 @@ impl Follower {
                 return Err(SyncError::NotNow);
             }
 
-            let is_current = !page.has_more;
-            if obeys {
+            // While either side is paused, decisions are missing, and so nothing else is compared.
+            if obeys && lag.is_some() {
+                let is_current = !page.has_more;
                 self.obey(page).await?;
-            }
-            if is_current {
-                self.set_link(Link::Current);
-            }
+                if is_current {
+                    self.set_link(Link::Current);
+                }
 
-            // If this fails, the comparison after the next reconciliation finds them.
-            if obeys && !placements.is_empty() {
+                // If this fails, the comparison after the next reconciliation finds them.
                 let _ = self.context.take_placements(&self.topic_sync, self.peer, placements).await;
+            } else {
+                self.set_link(Link::Pending);
             }
             update = wire::read(&mut receive).await?;
         }
@@ -194,7 +203,8 @@ impl Follower {
                 (neighbor.link, neighbor.is_caught_up, neighbor.reconciled) = (link, false, None);
             }
             if link == Link::Refused {
-                (neighbor.is_replica, neighbor.lag, neighbor.settings) = (false, Lag::None, None);
+                (neighbor.is_replica, neighbor.lag, neighbor.settings) =
+                    (false, Some(Lag::None), None);
             }
         });
 

@@ -9,7 +9,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::TopicName;
 use tokio::time::Instant;
 
-use super::progress::{Lag, Link, Progress, WAIT_FOR_OTHERS};
+use super::progress::{Lag, Link, Progress};
 use crate::sync::SyncContext;
 
 pub fn problems(context: &SyncContext) -> Vec<Problem> {
@@ -30,10 +30,7 @@ pub fn problems(context: &SyncContext) -> Vec<Problem> {
         let (progress, now) = (replicas.0.borrow(), Instant::now());
         if progress.is_catching_up(context.start.me, now) {
             problems.push(catching_up(&name, &progress, now));
-        } else if progress.neighbors.is_empty()
-            && !topic.others().is_empty()
-            && now >= progress.since + WAIT_FOR_OTHERS
-        {
+        } else if progress.is_alone(now) && !topic.others().is_empty() {
             problems.push(alone(&name));
         }
         problems.extend(differences(&name, &progress, &settings));

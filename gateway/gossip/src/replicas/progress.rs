@@ -42,8 +42,8 @@ pub struct Neighbor {
     pub link: Link,
     /// It has accepted the last stream that reached it.
     pub is_replica: bool,
-    /// As it reports them.
-    pub lag: Lag,
+    /// As it reports it. `None` while it does not answer, or is paused. One that refuses the stream has no lag.
+    pub lag: Option<Lag>,
     pub settings: Option<SharedSettings>,
     /// A reconciliation has ended since the follower last saw this, and whether it has covered all time.
     pub reconciled: Option<bool>,
@@ -74,14 +74,24 @@ impl Neighbor {
 pub struct Progress {
     pub neighbors: BTreeMap<EndpointId, Neighbor>,
     /// It has neither caught up since its start, nor found that it is alone.
-    is_starting: bool,
+    pub is_starting: bool,
+    /// It has never caught up, so it has nothing to serve alone.
+    pub is_new: bool,
     /// Since when it has neighbors, or has none.
-    pub since: Instant,
+    since: Instant,
+    /// When a neighbor last answered.
+    answered_at: Instant,
 }
 
 impl Progress {
     pub fn new(now: Instant) -> Self {
-        Self { neighbors: BTreeMap::new(), is_starting: true, since: now }
+        Self {
+            neighbors: BTreeMap::new(),
+            is_starting: true,
+            is_new: false,
+            since: now,
+            answered_at: now,
+        }
     }
 
     /// Takes the present neighbors. `others` is the number of other members, and `None` until one has admitted this
@@ -95,14 +105,23 @@ impl Progress {
             self.neighbors.entry(*peer).or_default();
         }
 
-        let all = || self.neighbors.values();
+        if self.neighbors.values().any(|neighbor| neighbor.lag.is_some()) {
+            self.answered_at = now;
+        }
+
+        // A member that refuses the stream may lack the local events, so it counts only if there is no other.
+        let is_refused = |neighbor: &&Neighbor| neighbor.link == Link::Refused;
+        let has_no_other = self.neighbors.values().all(|neighbor| is_refused(&neighbor));
+        let all =
+            || self.neighbors.values().filter(|neighbor| has_no_other || !is_refused(neighbor));
         let has_ended = match others {
             None => false,
             Some(0) => true,
-            Some(_) if neighbors.is_empty() => now >= self.since + WAIT_FOR_OTHERS,
+            Some(_) if neighbors.is_empty() => !self.is_new && now >= self.since + WAIT_FOR_OTHERS,
             Some(_) => {
                 all().all(|neighbor| neighbor.is_caught_up)
-                    || all().any(|neighbor| neighbor.is_caught_up && neighbor.lag == Lag::None)
+                    || all()
+                        .any(|neighbor| neighbor.is_caught_up && neighbor.lag == Some(Lag::None))
             }
         };
         self.is_starting &= !has_ended;
@@ -122,10 +141,17 @@ impl Progress {
         if own == Lag::None {
             return false;
         }
-        if self.is_starting && (self.neighbors.is_empty() || now < self.since + WAIT_FOR_OTHERS) {
+        let is_waiting = self.neighbors.is_empty() || now < self.since + WAIT_FOR_OTHERS;
+        if self.is_starting && (self.is_new || is_waiting) {
             return true;
         }
-        self.neighbors.iter().any(|(peer, neighbor)| (neighbor.lag, *peer) < (own, me))
+        let mut lags = self.neighbors.iter().filter_map(|(peer, one)| Some((one.lag?, *peer)));
+        lags.any(|other| other < (own, me))
+    }
+
+    /// Whether no neighbor has answered for some time.
+    pub fn is_alone(&self, now: Instant) -> bool {
+        now >= self.answered_at + WAIT_FOR_OTHERS
     }
 }
 
@@ -146,6 +172,7 @@ mod tests {
         let mut progress = Progress::new(now);
         progress.update(&[], Some(0), now);
         progress.update(&[peer], Some(1), now);
+        progress.neighbors.get_mut(&peer).unwrap().lag = Some(Lag::None);
         progress
     }
 
@@ -163,12 +190,60 @@ mod tests {
             let neighbors = Vec::from_iter(has_neighbor.then_some(peer));
             let mut progress = Progress::new(start);
             progress.update(&neighbors, others, start);
-            progress.neighbors.values_mut().for_each(|one| one.is_caught_up = is_caught_up);
+            progress
+                .neighbors
+                .values_mut()
+                .for_each(|one| (one.is_caught_up, one.lag) = (is_caught_up, Some(Lag::None)));
 
             let now = start + SECOND * seconds;
             progress.update(&neighbors, others, now);
             let row = (others, has_neighbor, is_caught_up, seconds);
             assert_eq!(progress.is_catching_up(me, now), expected, "{row:?}");
+        }
+    }
+
+    #[test]
+    fn a_replica_that_has_never_caught_up_does_not_serve_alone() {
+        let ([me, peer], start) = (ids(), Instant::now());
+        let later = start + WAIT_FOR_OTHERS * 10;
+        for (neighbors, others, expected) in
+            [(&[][..], 1, true), (&[peer], 1, true), (&[], 0, false)]
+        {
+            let mut progress = Progress { is_new: true, ..Progress::new(start) };
+            for now in [start, later] {
+                progress.update(neighbors, Some(others), now);
+            }
+            assert_eq!(progress.is_catching_up(me, later), expected, "{neighbors:?} of {others}");
+        }
+    }
+
+    #[test]
+    fn a_neighbor_that_does_not_answer_keeps_no_replica_from_serving() {
+        let ([me, peer], start) = (ids(), Instant::now());
+        let mut progress = Progress::new(start);
+        for (now, is_alone) in [(start, false), (start + WAIT_FOR_OTHERS, true)] {
+            progress.update(&[peer], Some(1), now);
+            assert_eq!(progress.is_catching_up(me, now), !is_alone);
+            assert_eq!(progress.is_alone(now), is_alone);
+        }
+    }
+
+    #[test]
+    fn beside_a_replica_a_plain_member_neither_ends_a_start_nor_prolongs_it() {
+        let ([member, replica], now) = (ids(), Instant::now());
+        for (caught_up_with, expected) in [(member, Lag::Unknown), (replica, Lag::None)] {
+            let mut progress = Progress::new(now);
+            for (peer, link, lag) in
+                [(member, Link::Refused, Lag::None), (replica, Link::Current, Lag::Unknown)]
+            {
+                let is_caught_up = peer == caught_up_with;
+                let neighbor =
+                    Neighbor { link, lag: Some(lag), is_caught_up, ..Neighbor::default() };
+                progress.neighbors.insert(peer, neighbor);
+            }
+
+            progress.update(&[member, replica], Some(2), now);
+            assert_eq!(progress.lag(now), expected);
         }
     }
 
@@ -185,7 +260,7 @@ mod tests {
         ] {
             let mut progress = running(peer, now);
             let neighbor = progress.neighbors.get_mut(&peer).unwrap();
-            (neighbor.missing, neighbor.lag) = (missing, lag_of_peer);
+            (neighbor.missing, neighbor.lag) = (missing, Some(lag_of_peer));
             assert_eq!(progress.is_catching_up(me, now), expected, "{missing}, {lag_of_peer:?}");
         }
     }

@@ -33,7 +33,8 @@ pub struct Update {
     pub page: DecisionPage,
     /// Those of the events that have become public or entered a topic at the sender.
     pub placements: Vec<PlacementItem>,
-    pub lag: Lag,
+    /// `None` while the sender is paused.
+    pub lag: Option<Lag>,
     pub settings: SharedSettings,
 }
 

@@ -206,6 +206,9 @@ impl TopicSync {
         };
         if matches!(ended, SessionOutcome::Done { lost: false, .. }) {
             self.record_reconciled(peer, deep);
+            if let Some(replicas) = &self.topic_sync.replicas {
+                replicas.record_reconciled(peer, deep);
+            }
         }
         plans.ended(&peer, ended, now, &mut rand::rng());
         let supports_sync = match &initiated {
@@ -236,9 +239,6 @@ impl TopicSync {
     fn record_reconciled(&self, peer: EndpointId, deep: bool) {
         if deep && let Some(private) = self.topic_sync.state.private_topic() {
             private.record_reconciled(&peer);
-        }
-        if let Some(replicas) = &self.topic_sync.replicas {
-            replicas.record_reconciled(peer, deep);
         }
     }
 

@@ -25,7 +25,7 @@ pub(super) fn place(
     }
 
     let placement = match &related.present {
-        Some(present) => merged(present, &wanted, private),
+        Some(present) => merged(present, &wanted, event.kind == kinds::DELETION, private),
         None => wanted.clone(),
     };
     Placed { placement, wanted, deferred: None, remark: None }
@@ -38,11 +38,22 @@ pub(crate) fn refusal(topic: Option<&TopicName>, private: &PrivateTopics) -> Opt
 }
 
 /// A copy makes an event public, and adds its topics. What is private here stays so.
-fn merged(present: &Placement, wanted: &Placement, private: &PrivateTopics) -> Placement {
+fn merged(
+    present: &Placement,
+    wanted: &Placement,
+    is_request: bool,
+    private: &PrivateTopics,
+) -> Placement {
     let mut merged = present.clone();
     if wanted.audience == Audience::Public && !private.audience_for_clients(present).is_private() {
         merged.audience = Audience::Public;
         extend(&mut merged.topics, wanted.topics.iter().cloned());
+    }
+
+    // A restore keeps the later requests to delete, but does not know their audience.
+    if is_request && (present.audience, wanted.audience) == (Audience::Isolated, Audience::Parties)
+    {
+        merged.audience = Audience::Parties;
     }
     merged
 }
@@ -70,9 +81,10 @@ mod tests {
             (&placed(Private, &["replicas"]), &in_town, &placed(Public, &["replicas", "town"])),
             (&placed(Private, &["family"]), &in_town, &placed(Private, &["family"])),
             (&placed(Isolated, &[]), &in_town, &placed(Isolated, &[])),
+            (&placed(Isolated, &[]), &placed(Parties, &[]), &placed(Parties, &[])),
             (&placed(Parties, &[]), &in_town, &placed(Parties, &[])),
         ] {
-            assert_eq!(&merged(present, copy, &private), expected, "{present:?} + {copy:?}");
+            assert_eq!(&merged(present, copy, true, &private), expected, "{present:?} + {copy:?}");
         }
     }
 }

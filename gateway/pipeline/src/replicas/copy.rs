@@ -45,7 +45,7 @@ struct Field {
 }
 
 impl ReplicaCopy {
-    /// Leaves out the private topics, whose names are no business of other replicas.
+    /// Leaves out the private topics, which a copy never enters.
     pub fn new(mut placement: Placement, origin: Origin, private: &PrivateTopics) -> Self {
         let is_public = placement.audience == Audience::Public;
         placement.topics.retain(|topic| is_public && !private.contains(topic));

@@ -14,20 +14,23 @@ pub enum DecisionList {
     Rules(RuleList),
     /// The item is an id, and then a space and the topic if the event is hidden only there.
     Hidden,
-    /// The events of the command `delete`.
+    /// The events of the command `delete`. If a private request has deleted one, the text is its author's key.
     Deleted,
     /// Events that have left the relay for another reason, such as a ban. Unlike deleted ones, they may return.
     Withdrawn,
+    /// Versions that are gone. A replica that never got one still has the older ones that it has replaced.
+    RemovedVersions,
 }
 
 impl DecisionList {
-    const OWN: [Self; 6] = [
+    const OWN: [Self; 7] = [
         Self::BannedKeys,
         Self::AllowedKeys,
         Self::BannedAddresses,
         Self::Hidden,
         Self::Deleted,
         Self::Withdrawn,
+        Self::RemovedVersions,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -39,6 +42,7 @@ impl DecisionList {
             Self::Hidden => "hidden",
             Self::Deleted => "deleted",
             Self::Withdrawn => "withdrawn",
+            Self::RemovedVersions => "removed_versions",
         }
     }
 

@@ -83,12 +83,17 @@ pub trait ReplicaReader: Send + Sync + 'static {
     fn decision_cursor(&self, peer: PeerId) -> BoxFuture<'_, Result<u64, StoreError>>;
 }
 
-/// The operator's rules at this gateway, as other replicas change and compare them.
+/// What the exchange with other replicas changes and compares at this gateway.
 pub trait ReplicaRules: Send + Sync + 'static {
     /// Applies those of a replica's decisions that are news here, and saves its cursor.
     fn obey(&self, peer: PeerId, page: DecisionPage) -> BoxFuture<'_, Result<(), StoreError>>;
 
     fn settings(&self) -> SharedSettings;
+
+    /// Whether this replica began without events, and has never caught up.
+    fn is_new(&self) -> BoxFuture<'_, Result<bool, StoreError>>;
+
+    fn record_caught_up(&self) -> BoxFuture<'_, Result<(), StoreError>>;
 }
 
 #[cfg(test)]

@@ -146,7 +146,10 @@ impl Moderator {
         let _turn = self.turn.lock().await;
         let result = change.await;
 
-        if matches!(result, Ok(_) | Err(ModeratorError::NotApproved(_))) {
+        if matches!(
+            result,
+            Ok(_) | Err(ModeratorError::NotApproved(_) | ModeratorError::NotRemoved(_))
+        ) {
             let recorded = self.decisions.record(request.list_changes()).await;
             recorded.map_err(ModeratorError::NotShared)?;
         }

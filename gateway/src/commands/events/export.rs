@@ -1,6 +1,7 @@
 //! Exports stored events in the order in which they arrived.
 
 use std::{
+    collections::HashSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Listed, STEP_BYTES, marks::Marks, require_topic, unlimited_selection};
 use crate::{
     commands::{Audited, Command, CommandError, Context, LongCommand, Needs, topic},
-    pipeline::{Audience, EventReader, LogEntry, Placement, StoreError},
+    pipeline::{Audience, EventReader, LogEntry, Placement, StoreError, replicas::ReplicaReader},
     protocol::{Event, TopicName},
     store::{SeqSet, Store},
 };
@@ -53,11 +54,16 @@ impl Command for Export {
     async fn run(&self, gateway: &Context) -> Result<Exported, CommandError> {
         require_topic(gateway, &self.topic).await?;
         let filter = unlimited_selection(self.filter.as_deref())?;
+
+        // The history of a topic of replicas has no entries in the log, so the whole log is read for it.
+        let of_replicas = self.topic.as_ref().filter(|name| gateway.private.is_for_replicas(name));
+        let topic = self.topic.clone().filter(|_| of_replicas.is_none());
+
         let (store, marks) = (&*gateway.store, Marks::load(gateway, self.topic.clone()).await?);
         let until = *store.head().borrow();
         // An event that is added to another topic later has another entry in the log.
         let is_in_scope = |entry: &LogEntry| {
-            (if self.topic.is_some() { entry.topic == self.topic } else { entry.is_first() })
+            (if topic.is_some() { entry.topic == topic } else { entry.is_first() })
                 && entry.seq <= until
         };
         let is_wanted = |entry: &&LogEntry| filter.matches(&entry.event);
@@ -72,6 +78,9 @@ impl Command for Export {
                 page.entries.retain(is_in_scope);
                 for entry in &page.entries {
                     read.insert(entry.seq);
+                }
+                if let Some(topic) = of_replicas {
+                    keep_copied(store, topic, &mut page.entries).await?;
                 }
                 let wanted = page.entries.iter().filter(is_wanted);
                 let wanted = wanted.map(|entry| (&*entry.event, public_placement(entry)));
@@ -91,7 +100,7 @@ impl Command for Export {
             let (position, of) = (Some(after), Some(until));
             steps.send(Listed { events: Some(events), position, of, ..Listed::default() }).await;
         }
-        let missed = store.count_missed(self.topic.clone(), read, until).await?;
+        let missed = store.count_missed(topic.clone(), read, until).await?;
         let skipped = missed.max(unreadable) + unmarked;
         Ok(Exported { exported, skipped: (skipped > 0).then_some(skipped) })
     }
@@ -99,6 +108,19 @@ impl Command for Export {
     fn audit(&self, _: Option<&Exported>) -> Audited {
         None
     }
+}
+
+/// Keeps the entries of the events that are in this topic of replicas.
+async fn keep_copied(
+    store: &Store,
+    topic: &TopicName,
+    entries: &mut Vec<LogEntry>,
+) -> Result<(), StoreError> {
+    let ids = entries.iter().map(|entry| entry.event.id).collect();
+    let copies = store.copies(topic.clone(), ids).await?;
+    let copied = HashSet::<_>::from_iter(copies.iter().map(|(event, _)| event.id));
+    entries.retain(|entry| copied.contains(&entry.event.id));
+    Ok(())
 }
 
 /// The placement of a public event, as far as its log entry shows it.

@@ -66,7 +66,10 @@ impl Command for Where {
 }
 
 fn destinations(event: &EventLocation) -> Vec<String> {
-    let local = event.local.as_ref().map(|why| format!("only on this gateway: {}", why.text));
+    // The only topic that a local event can be in is that of replicas.
+    let is_copied = event.topics.iter().any(|topic| topic.private);
+    let place = if is_copied { "this gateway and its replicas" } else { "this gateway" };
+    let local = event.local.as_ref().map(|why| format!("only on {place}: {}", why.text));
     let topics =
         event.topics.iter().flat_map(|topic| [reach(topic)].into_iter().chain(mail(topic)));
     let deliveries = event.deliveries.iter().map(delivery);

@@ -42,12 +42,18 @@ pub(crate) fn is_hidden(
     topic: Option<i64>,
 ) -> rusqlite::Result<bool> {
     let Some(topic) = topic else { return Ok(of_entry(connection, position, None)?.in_all) };
-    connection
-        .prepare_cached(
-            "SELECT 1 FROM hidden WHERE event = ?1 \
-             AND (place = '' OR place = (SELECT name FROM topics WHERE topic = ?2))",
-        )?
-        .exists([position.1, topic])
+    let mut select = connection.prepare_cached(
+        "SELECT max(place = '' OR place = (SELECT name FROM topics WHERE topic = ?2)) \
+         FROM hidden WHERE event = ?1",
+    )?;
+
+    // The topic of replicas shows no more than the whole relay does.
+    match select.query_row([position.1, topic], |row| row.get(0))? {
+        Some(false) if crate::replicas::is_replica_topic(connection, topic)? => {
+            is_hidden(connection, position, None)
+        }
+        is_hidden_there => Ok(is_hidden_there == Some(true)),
+    }
 }
 
 /// Where the event with this `created_at` and row is hidden, for a log entry in this topic.
@@ -73,7 +79,10 @@ pub(crate) fn of_entry(
     } else {
         topics.iter().all(is_listed)
     };
-    Ok(Hidden { in_topic: topic.is_some_and(is_listed), in_all })
+
+    // The topic of replicas is not among the event's own.
+    let in_topic = topic.is_some_and(|topic| is_listed(topic) || in_all && !topics.contains(topic));
+    Ok(Hidden { in_topic, in_all })
 }
 
 /// The topics of the event with this `created_at` and row that do not hide it.
@@ -115,6 +124,7 @@ fn is_hidden_in(connection: &Connection, row: i64, place: &str) -> rusqlite::Res
 pub(crate) fn apply(
     connection: &Connection,
     memory: &MemoryIndex,
+    changed: &ChangeTracker,
     write: &Write,
     outcome: WriteOutcome,
     entries: &mut [LogEntry],
@@ -125,7 +135,7 @@ pub(crate) fn apply(
             kept_back::add_if_held(connection, write)?;
             remembered::end_left_out(connection, write)?;
             let is_marked = write.origin == Origin::Import
-                && marks::hide_imported(connection, row, &write.event.id)?;
+                && marks::hide_imported(connection, changed, row, &write.event.id)?;
             by_id::restore(connection, memory, row, &write.event)?
                 || is_marked
                 || !write.hides.is_empty()

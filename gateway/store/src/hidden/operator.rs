@@ -9,9 +9,7 @@ use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, params};
 
 use crate::{
-    Store, audience, event_rows,
-    memory::topic_versions::ChangeTracker,
-    replicas::{self, decisions},
+    Store, audience, event_rows, memory::topic_versions::ChangeTracker, replicas::decisions,
 };
 
 /// Selects by topic and plugin, each of which may be null. What is hidden everywhere is also hidden in its topics.
@@ -64,20 +62,6 @@ pub(crate) fn unhide(
     Ok(ended)
 }
 
-/// Records a decision for replicas, unless it is about a private event.
-fn share(
-    connection: &Connection,
-    changed: &ChangeTracker,
-    id: EventId,
-    item: &str,
-    reason: Option<&str>,
-) -> rusqlite::Result<()> {
-    match event_rows::row_of(connection, &id)? {
-        Some(row) if replicas::is_private(connection, row)? => Ok(()),
-        _ => decisions::record(connection, changed, DecisionList::Hidden, item, reason),
-    }
-}
-
 impl Store {
     /// Reads a stored event, whatever its audience.
     ///
@@ -106,7 +90,13 @@ impl Store {
         *self.memory.has_hidden_ids.lock() = Some(true);
         let added = self.write_hidden(move |connection, changed| {
             let item = decisions::hidden_item(&id, decision.topic.as_ref());
-            share(connection, changed, id, &item, Some(&decision.reason))?;
+            decisions::record(
+                connection,
+                changed,
+                DecisionList::Hidden,
+                &item,
+                Some(&decision.reason),
+            )?;
             Ok(hide(connection, id, &decision)?.into())
         })?;
 
@@ -123,7 +113,7 @@ impl Store {
         let removed = self.write_hidden(move |connection, changed| {
             let hides = decisions::hides_of(connection, &id)?.into_iter().map(|(item, _)| item);
             for item in BTreeSet::from_iter(hides.chain([decisions::hidden_item(&id, None)])) {
-                share(connection, changed, id, &item, None)?;
+                decisions::record(connection, changed, DecisionList::Hidden, &item, None)?;
             }
             unhide(connection, changed, id)
         })?;

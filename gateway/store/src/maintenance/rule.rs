@@ -11,6 +11,7 @@ use rusqlite::{Connection, OptionalExtension, params_from_iter};
 use super::retention_filter::RetentionCutoff;
 use crate::{
     config::RetentionConfig,
+    replicas::IS_REPLICA_TOPIC,
     totals::{self, WHOLE_STORE},
 };
 
@@ -49,12 +50,14 @@ impl Rule {
     }
 
     /// The id of the rule's topic, or that of the whole store; `None` for a topic that never had an event.
+    ///
+    /// Also for a topic of replicas. It contains nearly all events, so a rule from 0.4.0 would delete more than it did.
     pub fn topic(&self, connection: &Connection) -> rusqlite::Result<Option<i64>> {
         if self.config.topic.is_empty() {
             return Ok(Some(WHOLE_STORE));
         }
-        let sql = "SELECT topic FROM topics WHERE name = ?1";
-        connection.query_row(sql, [&self.config.topic], |row| row.get(0)).optional()
+        let sql = format!("SELECT topic FROM topics WHERE name = ?1 AND NOT {IS_REPLICA_TOPIC}");
+        connection.query_row(&sql, [&self.config.topic], |row| row.get(0)).optional()
     }
 
     /// Finds the oldest events that the rule covers in a range of `created_at`, oldest first.

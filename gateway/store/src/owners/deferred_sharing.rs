@@ -143,7 +143,7 @@ impl Store {
 
     /// Ends the deferral of these events. Each one that still waits stays local, for the reason beside it.
     pub async fn end_deferral(&self, ended: Vec<(EventId, LocalReason)>) -> Result<(), StoreError> {
-        let changed = self.change(move |connection| {
+        let changed = self.writes.change(move |connection, changed| {
             for (id, reason) in &ended {
                 if let Some(row) = event_rows::row_of(connection, id)?
                     && let Audience::Local(LocalReason::Held | LocalReason::Waiting) =
@@ -154,6 +154,7 @@ impl Store {
                         row,
                         &Placement::new(Audience::Local(*reason), Vec::new()),
                     )?;
+                    crate::replicas::history::add_decided(connection, changed, row)?;
                 }
                 cancel(connection, id)?;
             }

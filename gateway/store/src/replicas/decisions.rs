@@ -17,6 +17,8 @@ use crate::{Store, memory::topic_versions::ChangeTracker, tables::number};
 const PAGE: usize = 500;
 /// A replica that was away for more removals of events than this misses the oldest.
 const MAX_REMOVALS: u32 = 1_000_000;
+/// The text of a withdrawal whose event has become private. That of a ban has none.
+pub(crate) const PRIVATE: &str = "private";
 
 fn now() -> u64 {
     u64::try_from(since_epoch().as_micros()).unwrap_or(u64::MAX)
@@ -39,16 +41,6 @@ pub(crate) fn record(
         removes: super::any(connection)?,
     };
     save(connection, changed, &decision, false)
-}
-
-/// Records that an event is removed from the relay.
-pub(crate) fn record_removal(
-    connection: &Connection,
-    changed: &ChangeTracker,
-    list: DecisionList,
-    id: &EventId,
-) -> rusqlite::Result<()> {
-    record(connection, changed, list, &id.to_string(), Some(""))
 }
 
 pub(super) fn save(
@@ -76,7 +68,7 @@ pub(super) fn save(
 }
 
 /// The time and text of the saved decision about an item.
-fn saved(
+pub(super) fn saved(
     connection: &Connection,
     list: &str,
     item: &str,
@@ -147,8 +139,13 @@ pub(super) fn cursor(connection: &Connection, peer: PeerId) -> rusqlite::Result<
 pub(super) fn tidy(connection: &Connection) -> rusqlite::Result<usize> {
     let removals = connection.execute(
         "DELETE FROM decisions WHERE number IN (SELECT number FROM decisions \
-         WHERE list IN (?1, ?2) ORDER BY number DESC LIMIT -1 OFFSET ?3)",
-        (DecisionList::Deleted.name(), DecisionList::Withdrawn.name(), MAX_REMOVALS),
+         WHERE list IN (?1, ?2, ?3) ORDER BY number DESC LIMIT -1 OFFSET ?4)",
+        (
+            DecisionList::Deleted.name(),
+            DecisionList::Withdrawn.name(),
+            DecisionList::RemovedVersions.name(),
+            MAX_REMOVALS,
+        ),
     )?;
 
     // A restore does not bring back a right that was revoked since the backup. Neither must a new replica.

@@ -1,17 +1,24 @@
 //! Adds the stored events to a topic that the configuration has marked as one of replicas, and takes them out when the
 //! mark is gone. Both go on after a crash.
 
-use nostr_gateway_pipeline::{Audience, LocalReason, StoreError, replicas::is_copied};
+use nostr_gateway_pipeline::{
+    Audience, DiscardReason, LocalReason, StoreError, replicas::is_copied,
+};
 use nostr_gateway_protocol::{TopicName, kinds, kinds::TopicPart};
 use rusqlite::{Connection, params};
 
 use super::decisions;
-use crate::{Store, audience, event_rows, memory::topic_versions::ChangeTracker};
+use crate::{Store, audience, discarded, event_rows, memory::topic_versions::ChangeTracker};
 
 /// Events in one commit.
 const CHUNK: u32 = 10_000;
 /// The progress of a topic that has all earlier events.
 const COMPLETE: i64 = i64::MAX;
+/// The row of `state` while a replica that began without events has never caught up.
+const IS_NEW: &str = "is_new_replica";
+
+/// An event's row, time, kind, stored audience and size.
+type EventRow = (i64, i64, u16, i64, u32);
 
 impl Store {
     /// Makes exactly these the topics of replicas. Call it before any peer can ask for their events.
@@ -30,7 +37,7 @@ impl Store {
         }
 
         for name in names.clone() {
-            self.change(move |connection| mark(connection, &name)).await?;
+            self.writes.change(move |connection, changed| mark(connection, changed, &name)).await?;
         }
         *self.memory.replica_topics.write() = names;
 
@@ -48,13 +55,50 @@ impl Store {
         }
         self.change(decisions::tidy).await.map(drop)
     }
+
+    /// Whether this replica began without events, and has never caught up.
+    ///
+    /// # Errors
+    /// When the database cannot be read.
+    pub async fn is_new_replica(&self) -> Result<bool, StoreError> {
+        let sql = "SELECT 1 FROM state WHERE name = ?1";
+        self.query(move |connection| Ok(connection.prepare(sql)?.exists([IS_NEW])?)).await
+    }
+
+    /// Records that this replica has caught up once.
+    ///
+    /// # Errors
+    /// When the database cannot be written.
+    pub async fn record_caught_up(&self) -> Result<(), StoreError> {
+        let sql = "DELETE FROM state WHERE name = ?1";
+        self.change(move |connection| connection.execute(sql, [IS_NEW])).await.map(drop)
+    }
 }
 
-fn mark(connection: &Connection, name: &TopicName) -> rusqlite::Result<usize> {
+fn mark(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    name: &TopicName,
+) -> rusqlite::Result<usize> {
     connection.execute("INSERT OR IGNORE INTO topics (name) VALUES (?1)", [name.as_str()])?;
     let sql =
         "INSERT OR IGNORE INTO state SELECT 'replicas/' || topic, 0 FROM topics WHERE name = ?1";
-    connection.execute(sql, [name.as_str()])
+    if connection.execute(sql, [name.as_str()])? == 0 {
+        return Ok(0);
+    }
+
+    // As a plain member, it has refused what is only for replicas.
+    let is_refused = "topic = (SELECT topic FROM topics WHERE name = ?1) AND cause & 15 = ?2";
+    discarded::release::forget(
+        connection,
+        changed,
+        is_refused,
+        (name.as_str(), discarded::number(DiscardReason::Refused)),
+    )?;
+
+    // A gateway with events may be the relay's first machine, and then lacks nothing.
+    let sql = "REPLACE INTO state SELECT ?1, 1 WHERE NOT EXISTS (SELECT 1 FROM events)";
+    connection.execute(sql, [IS_NEW])
 }
 
 /// Returns how many events it has examined.
@@ -68,24 +112,46 @@ fn add_chunk(
          WHERE row > (SELECT value FROM state WHERE name = 'replicas/' || ?1) ORDER BY row LIMIT ?2",
     )?;
     let rows = select.query_map((topic, CHUNK), |row| row.try_into())?;
-    let rows: Vec<(i64, i64, u16, i64, u32)> = rows.collect::<Result<_, _>>()?;
-
-    let mut insert = connection.prepare_cached(
-        "INSERT OR IGNORE INTO memberships (topic, created_at, event, part) VALUES (?1, ?2, ?3, ?4)",
-    )?;
-    for &(row, created_at, kind, value, bytes) in &rows {
-        if belongs(connection, row, kind, audience::decode(value, kind))
-            && insert.execute(params![topic, created_at, row, TopicPart::of(kind).number()])? > 0
-        {
-            changed.totals.add(topic, kind, bytes as usize);
-            changed.topic(topic);
-        }
-    }
+    let rows: Vec<EventRow> = rows.collect::<Result<_, _>>()?;
+    rows.iter().try_for_each(|event| add(connection, changed, topic, *event))?;
 
     let reached = rows.last().map_or(COMPLETE, |last| last.0);
     let sql = "UPDATE state SET value = ?2 WHERE name = 'replicas/' || ?1 AND value <> ?2";
     connection.execute(sql, [topic, reached])?;
     Ok(rows.len())
+}
+
+/// Adds an event that has got its audience without a write, if replicas get it. Reconciliation then carries it.
+pub(crate) fn add_decided(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    row: i64,
+) -> rusqlite::Result<()> {
+    let mut select = connection.prepare_cached(
+        "SELECT row, created_at, kind, audience, octet_length(json) FROM events WHERE row = ?1",
+    )?;
+    for (topic, _) in super::topics(connection)? {
+        add(connection, changed, topic, select.query_row([row], |row| row.try_into())?)?;
+    }
+    Ok(())
+}
+
+fn add(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    topic: i64,
+    (row, created_at, kind, value, bytes): EventRow,
+) -> rusqlite::Result<()> {
+    let mut insert = connection.prepare_cached(
+        "INSERT OR IGNORE INTO memberships (topic, created_at, event, part) VALUES (?1, ?2, ?3, ?4)",
+    )?;
+    if belongs(connection, row, kind, audience::decode(value, kind))
+        && insert.execute(params![topic, created_at, row, TopicPart::of(kind).number()])? > 0
+    {
+        changed.totals.add(topic, kind, bytes as usize);
+        changed.topic(topic);
+    }
+    Ok(())
 }
 
 /// [`is_copied`], without parsing the many events whose audience alone decides.

@@ -8,6 +8,7 @@ pub(crate) mod decisions;
 pub(crate) mod history;
 mod obedience;
 mod placements;
+pub(crate) mod removed_versions;
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
@@ -54,8 +55,8 @@ pub(crate) fn is_replica_topic(connection: &Connection, topic: i64) -> rusqlite:
     connection.prepare_cached(sql)?.exists([topic])
 }
 
-/// Whether the event in this row belongs to other private topics, or to none. Replicas do not even learn its id.
-pub(crate) fn is_private(connection: &Connection, row: i64) -> rusqlite::Result<bool> {
+/// Whether the event in this row belongs to other private topics, or to none.
+fn is_private(connection: &Connection, row: i64) -> rusqlite::Result<bool> {
     let Placement { audience, topics: own, .. } = audience::placement_of(connection, row)?;
     if !matches!(audience, Audience::Private | Audience::Isolated) {
         return Ok(false);

@@ -7,7 +7,8 @@ use nostr_gateway_pipeline::{
     hiding::Hide,
     replicas::{DecisionList, OperatorDecision},
 };
-use nostr_gateway_protocol::{EventId, TopicName};
+use nostr_gateway_protocol::{EventId, PublicKey, TopicName};
+use nostr_gateway_sys::clock::unix_now;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
@@ -17,7 +18,7 @@ use crate::{
     hidden::operator,
     memory::{MemoryIndex, bloom::prefix, topic_versions::ChangeTracker},
     sending::kept_back,
-    write::remove,
+    write::{remove, tombstones},
 };
 
 impl Store {
@@ -81,7 +82,12 @@ fn apply(
         (Some(DecisionList::Deleted), None) => {
             discarded::release_removed(connection, changed, &id)?
         }
-        (Some(DecisionList::Withdrawn), Some(_)) => withdraw(connection, changed, id)?,
+        (Some(DecisionList::Withdrawn), Some(cause)) => {
+            withdraw(connection, memory, changed, id, cause)?
+        }
+        (Some(DecisionList::RemovedVersions), Some(text)) => {
+            super::removed_versions::apply(connection, changed, id, text)?
+        }
         _ => {}
     }
 
@@ -105,6 +111,12 @@ fn delete(
         remove::remove_requested(connection, memory, changed, &Removal::Events(vec![id]))?;
     }
 
+    // Its author has deleted it, so not even a client can bring it back.
+    if let Some(author) = decision.text.as_deref().and_then(PublicKey::parse) {
+        memory.ids.insert(prefix(&id.0));
+        tombstones::delete_id(connection, &id, &author, unix_now(), None)?;
+    }
+
     // A topic or a stream must not bring it later.
     if event_rows::row_of(connection, &id)?.is_none() && !discarded::is_removed(connection, &id)? {
         memory.ids.insert(prefix(&id.0));
@@ -114,13 +126,24 @@ fn delete(
 }
 
 /// Removes an event that this gateway has as a replica. Another one may deliver it again.
-fn withdraw(connection: &Connection, changed: &ChangeTracker, id: EventId) -> rusqlite::Result<()> {
+fn withdraw(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    changed: &ChangeTracker,
+    id: EventId,
+    cause: &str,
+) -> rusqlite::Result<()> {
     let Some(row) = event_rows::row_of(connection, &id)? else { return Ok(()) };
     if super::is_private(connection, row)? {
         return Ok(());
     }
 
+    // This gateway refuses the ban of an owner, and so its effects.
     let event = event_rows::read_event(connection, row)?;
+    if cause != decisions::PRIVATE && memory.owners().contains(&event.pubkey) {
+        return Ok(());
+    }
+
     remove::remove_row(connection, changed, row, DiscardReason::Banned)?;
     for (topic, _) in super::topics(connection)? {
         discarded::forget_stored(connection, changed, topic, &event)?;

@@ -166,6 +166,7 @@ pub(crate) fn end(
             if *hides {
                 let sql = "DELETE FROM hidden WHERE event = ?1 AND place = ?2 AND plugin = '' AND reason = ?3";
                 connection.execute(sql, (row, place, super::marks::IMPORTED))?;
+                super::marks::share_release(connection, changed, &EventId(*item), place)?;
                 changed.has_withdrawn.set(true);
             }
             changed.ended_hides.borrow_mut().push((row, place.clone()));

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use nostr_gateway_pipeline::{Audience, StoreError};
+use nostr_gateway_pipeline::{Audience, StoreError, replicas::DecisionList};
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, Row};
 use serde::{Deserialize, Serialize};
 
 use super::kept_back;
-use crate::{Store, audience, event_rows, hidden};
+use crate::{
+    Store, audience, event_rows, hidden, memory::topic_versions::ChangeTracker, replicas::decisions,
+};
 
 /// The reason with which an import hides an event.
 pub(super) const IMPORTED: &str = "hidden where it was exported";
@@ -57,18 +59,40 @@ fn marks_of(
 /// Hides an event that an import has just stored, if its marks say so. Returns whether they do.
 pub(crate) fn hide_imported(
     connection: &Connection,
+    changed: &ChangeTracker,
     row: i64,
     id: &EventId,
 ) -> rusqlite::Result<bool> {
-    if !connection
-        .prepare_cached("SELECT 1 FROM kept_back WHERE item = ?1 AND hides")?
-        .exists([id.0])?
-    {
+    let mut select =
+        connection.prepare_cached("SELECT place FROM kept_back WHERE item = ?1 AND hides")?;
+    let places: Vec<String> =
+        select.query_map([id.0], |row| row.get(0))?.collect::<Result<_, _>>()?;
+    if places.is_empty() {
         return Ok(false);
+    }
+
+    for place in places {
+        let item = decisions::hidden_item(id, TopicName::new(&place).ok().as_ref());
+        decisions::record(connection, changed, DecisionList::Hidden, &item, Some(IMPORTED))?;
     }
     let sql = "INSERT OR IGNORE INTO hidden SELECT ?1, place, '', ?3, NULL, unixepoch() \
                FROM kept_back WHERE item = ?2 AND hides";
     connection.execute(sql, (row, id.0, IMPORTED)).map(|_| true)
+}
+
+/// Tells replicas that an import's marks no longer hide an event in this place.
+pub(super) fn share_release(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: &EventId,
+    place: &str,
+) -> rusqlite::Result<()> {
+    let item = decisions::hidden_item(id, TopicName::new(place).ok().as_ref());
+    let hides = decisions::hides_of(connection, id)?;
+    if hides.iter().any(|(saved, reason)| *saved == item && reason == IMPORTED) {
+        decisions::record(connection, changed, DecisionList::Hidden, &item, None)?;
+    }
+    Ok(())
 }
 
 impl Store {

@@ -94,6 +94,7 @@ impl World {
             Vec::from_iter(TOPICS.into_iter().filter(|_| self.random.random_bool(0.4)).map(topic));
         let is_private = self.random.random_bool(0.3);
         WriteCommand::Write(Box::new(Write {
+            copy: None,
             placement: if is_private {
                 Placement::private(topics)
             } else {

@@ -24,6 +24,7 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
     for event in &events {
         let done = done.clone();
         let write = Write {
+            copy: None,
             event: event.clone(),
             placement: Placement::new(Audience::Public, Vec::new()),
             in_flight: 2 * events.len(),

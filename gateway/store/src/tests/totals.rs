@@ -79,6 +79,7 @@ async fn authors_without_events_are_deleted() {
         for n in 1..=many {
             let done = done.clone();
             let write = Write {
+                copy: None,
                 event: event(n),
                 placement: Placement::new(Audience::Public, Vec::new()),
                 in_flight: 1_000,

@@ -103,6 +103,7 @@ impl Writer<'_> {
                     hidden::apply(
                         &transaction,
                         self.memory,
+                        &self.changed,
                         write,
                         committed,
                         &mut commit.entries[first..],

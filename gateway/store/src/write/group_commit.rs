@@ -218,6 +218,7 @@ mod tests {
 
     fn write_from(origin: Origin, in_flight: usize) -> WriteCommand {
         WriteCommand::Write(Box::new(Write {
+            copy: None,
             event: nostr_gateway_protocol::test_events::Author::new(1).verified(1, 1, &[], ""),
             placement: Placement::new(Audience::Public, Vec::new()),
             is_known: true,

@@ -3,7 +3,7 @@
 use nostr_gateway_pipeline::{
     DiscardReason, Removal, budget::Pool, refetch::Rule, replicas::DecisionList,
 };
-use nostr_gateway_protocol::{EventId, PublicKey, kinds};
+use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, params};
 
@@ -64,6 +64,8 @@ pub(crate) fn remove_row(
     if why == DiscardReason::Removed {
         discarded::add_removed(connection, &event)?;
     }
+
+    let is_routine = matches!(why, DiscardReason::Replaced | DiscardReason::Evicted);
     let mut leave = connection.prepare_cached(
         "DELETE FROM memberships WHERE topic IN (SELECT topic FROM topics) \
          AND created_at = ?1 AND event = ?2 RETURNING topic",
@@ -72,10 +74,18 @@ pub(crate) fn remove_row(
         let topic = topic?;
         changed.topic(topic);
         changed.totals.remove(topic, event.kind, json.len());
-        if let Some(list) = list_for_replicas(changed, why)
-            && replicas::is_replica_topic(connection, topic)?
-        {
-            replicas::decisions::record_removal(connection, changed, list, &event.id)?;
+
+        if !is_routine && replicas::is_replica_topic(connection, topic)? {
+            replicas::removed_versions::record(connection, changed, (row, &event), why)?;
+            if let Some((list, text)) = decision_for_replicas(changed, &event, why) {
+                replicas::decisions::record(
+                    connection,
+                    changed,
+                    list,
+                    &event.id.to_string(),
+                    Some(&text),
+                )?;
+            }
         }
     }
     connection.prepare_cached("DELETE FROM events WHERE row = ?1")?.execute([row])?;
@@ -93,7 +103,6 @@ pub(crate) fn remove_row(
     }
 
     // Clients see a newer version themselves, and evictions never stop. The count must not show direct messages.
-    let is_routine = matches!(why, DiscardReason::Replaced | DiscardReason::Evicted);
     if !is_routine && !kinds::is_for_parties_only(event.kind) {
         changed.has_withdrawn.set(true);
     }
@@ -103,12 +112,16 @@ pub(crate) fn remove_row(
     Ok(true)
 }
 
-/// The list by which replicas learn of a removal whose cause they may never see. A ban may end while one is away.
-fn list_for_replicas(changed: &ChangeTracker, why: DiscardReason) -> Option<DecisionList> {
+/// How replicas learn of a removal whose cause they may never see. A ban may end while one is away.
+fn decision_for_replicas(
+    changed: &ChangeTracker,
+    event: &Event,
+    why: DiscardReason,
+) -> Option<(DecisionList, String)> {
     match why {
-        DiscardReason::Banned => Some(DecisionList::Withdrawn),
+        DiscardReason::Banned => Some((DecisionList::Withdrawn, String::new())),
         DiscardReason::Deleted | DiscardReason::Vanished if changed.is_request_private.get() => {
-            Some(DecisionList::Deleted)
+            Some((DecisionList::Deleted, event.pubkey.to_string()))
         }
         _ => None,
     }
@@ -149,15 +162,13 @@ fn remove_selected(
             let mut removed = 0;
             for id in ids {
                 let mut was_here = review_queue::remove_deleted(connection, changed, id)?;
-                let mut is_private = false;
                 if let Some(found) = event_rows::row_of(connection, id)? {
-                    is_private = replicas::is_private(connection, found)?;
                     was_here |= remove_row(connection, changed, found, DiscardReason::Removed)?;
                 }
 
-                if was_here && !is_private {
-                    let list = DecisionList::Deleted;
-                    replicas::decisions::record_removal(connection, changed, list, id)?;
+                if was_here {
+                    let (list, id) = (DecisionList::Deleted, id.to_string());
+                    replicas::decisions::record(connection, changed, list, &id, Some(""))?;
                 }
                 removed += u64::from(was_here);
             }

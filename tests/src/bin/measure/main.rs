@@ -9,6 +9,7 @@
 mod files;
 mod plugins;
 mod refusals;
+mod replica;
 mod scale;
 mod setup;
 mod streams;

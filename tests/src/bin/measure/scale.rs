@@ -32,6 +32,7 @@ pub fn all(setup: &Setup) -> Vec<Measurement<'_>> {
         named("wraps", retention(setup, GIFT_WRAP, 2_000_000, 1_000)),
         named("start", start(setup)),
         named("growth", growth(setup)),
+        named("replica", crate::replica::compare(setup)),
     ]
 }
 

@@ -58,7 +58,11 @@ impl Writer<'_> {
             (Audience::Local(_), Audience::Isolated)
             | (Audience::Local(_) | Audience::Isolated | Audience::Parties, Audience::Private) => {
                 audience::set(connection, row, wanted)?;
+                self.leave_replica_topics(connection, row, write)?;
                 present.audience = wanted.audience;
+            }
+            (Audience::Isolated, Audience::Parties) if write.copy.is_some() => {
+                audience::set(connection, row, wanted)?;
             }
             (Audience::Private | Audience::Isolated, _)
                 if wanted.is_from_relay && !present.is_from_relay =>

@@ -1,10 +1,9 @@
 //! Keeps the topics of replicas in step with the audience of each written event.
 
 use nostr_gateway_pipeline::{
-    Audience, DiscardReason, LogEntry, Previous, Reach, Write, WriteOutcome,
+    DiscardReason, LogEntry, Previous, Reach, Write, WriteOutcome,
     replicas::{DecisionList, is_copied},
 };
-use nostr_gateway_protocol::TopicName;
 use rusqlite::Connection;
 
 use super::Writer;
@@ -21,7 +20,7 @@ impl Writer<'_> {
             && topics.iter().any(|topic| !placement.topics.contains(topic))
     }
 
-    /// Adds a written event to the topics of replicas, or takes it out if it has become private.
+    /// Adds a written event to the topics of replicas, if they get it.
     pub(super) fn update_replica_topics(
         &mut self,
         connection: &Connection,
@@ -47,8 +46,11 @@ impl Writer<'_> {
 
         for topic in &topics {
             if !is_copied(&write.event, placement.audience) {
-                if placement.audience != Audience::Private || !placement.topics.contains(topic) {
-                    self.keep_from_replicas(connection, row, write, topic)?;
+                // Otherwise that replica would offer it again and again.
+                if write.origin.topic() == Some(topic) && !placement.topics.contains(topic) {
+                    let number = self.topics.get_or_insert(connection, topic.as_str())?;
+                    let why = DiscardReason::Refused;
+                    discarded::add(connection, &self.changed, number, &write.event, true, why)?;
                 }
             } else if self.add_membership(connection, row, &write.event, topic)? {
                 let reach = Reach::after(Previous::Same, placement.audience);
@@ -57,38 +59,36 @@ impl Writer<'_> {
             }
         }
 
-        let is_kept_back = write.copy.as_ref().is_some_and(|copy| copy.is_kept_back);
-        if is_kept_back && matches!(outcome, WriteOutcome::New(_)) {
-            let sql = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) VALUES (?1, '', '', 'import')";
+        if let (Some(copy), WriteOutcome::New(_)) = (&write.copy, outcome) {
+            // The relay has accepted it, perhaps by an approval at the other replica.
+            let sql = "DELETE FROM review_queue WHERE id = ?1";
             connection.prepare_cached(sql)?.execute([write.event.id.0])?;
+
+            if copy.is_kept_back {
+                let sql = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) VALUES (?1, '', '', 'import')";
+                connection.prepare_cached(sql)?.execute([write.event.id.0])?;
+            }
         }
         Ok(())
     }
 
-    fn keep_from_replicas(
+    /// A local event has been sent to a private topic. The replicas must stop serving it to all their clients.
+    pub(super) fn leave_replica_topics(
         &mut self,
         connection: &Connection,
         row: i64,
-        Write { event, origin, .. }: &Write,
-        topic: &TopicName,
+        Write { event, placement, .. }: &Write,
     ) -> rusqlite::Result<()> {
-        let id = self.topics.get_or_insert(connection, topic.as_str())?;
         let (position, size) =
             ((event.created_at.cast_signed(), row), (event.kind, event.json().len()));
 
-        // A local event has been sent to a private topic. The replicas must stop serving it to all their clients.
-        if history::take_out(connection, &self.changed, id, position, size)? {
-            decisions::record_removal(
-                connection,
-                &self.changed,
-                DecisionList::Withdrawn,
-                &event.id,
-            )?;
-        }
-
-        // Otherwise that replica would offer it again and again.
-        if origin.topic() == Some(topic) {
-            discarded::add(connection, &self.changed, id, event, true, DiscardReason::Refused)?;
+        let topics = self.memory.replica_topics.read().clone();
+        for topic in topics.iter().filter(|topic| !placement.topics.contains(topic)) {
+            let number = self.topics.get_or_insert(connection, topic.as_str())?;
+            if history::take_out(connection, &self.changed, number, position, size)? {
+                let (list, id) = (DecisionList::Withdrawn, event.id.to_string());
+                decisions::record(connection, &self.changed, list, &id, Some(decisions::PRIVATE))?;
+            }
         }
         Ok(())
     }

@@ -1,22 +1,18 @@
-//! Tests several gateways that serve one relay, with the settings that `docs/reference/operating.md` prints.
+//! Tests replicas with the settings that 0.4.0 has needed.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, events, median, poll_until, report};
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
+use super::{NAME, RELEASED_SETTINGS, SOON};
 use crate::GATEWAY;
 
-const SOON: Duration = Duration::from_secs(60);
-const NAME: &str = "wss://relay.example.org";
 const PAGE: &str = "https://client.example.org";
 
 async fn start(name: &str, command: &[&str]) -> Gateway {
-    let docs = include_str!("../../../docs/reference/operating.md");
-    let (_, section) = docs.split_once("## More than one machine").unwrap();
-    let settings = section.split("```").nth(1).unwrap().strip_prefix("toml").unwrap();
-    let builder = GatewayBuilder::new(GATEWAY, name).table(settings).set(
+    let builder = GatewayBuilder::new(GATEWAY, name).table(RELEASED_SETTINGS).set(
         "relay",
         "url",
         &format!("{NAME:?}"),

@@ -168,6 +168,8 @@ pub enum Removal {
         key: PublicKey,
         /// Except these; sorted.
         keep: Arc<[EventId]>,
+        /// The ban is in force already, and has let these in on purpose.
+        keeps_requests_to_vanish: bool,
     },
     /// A few hundred events that a command selected. They become [`DiscardReason::Removed`], in their
     /// topics and everywhere else.

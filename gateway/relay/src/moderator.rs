@@ -112,10 +112,11 @@ impl RuleTarget {
     }
 
     /// The stored events that its ban removes. Events that are allowed individually stay.
-    fn removal(self, rules: &Rules) -> Option<Removal> {
+    fn removal(self, rules: &Rules, is_repeated: bool) -> Option<Removal> {
         match self {
             Self::Key(key) => {
-                Some(Removal::Author { key, keep: rules.allowed_events.keys().copied().collect() })
+                let keep = rules.allowed_events.keys().copied().collect();
+                Some(Removal::Author { key, keep, keeps_requests_to_vanish: is_repeated })
             }
             Self::Event(id) => Some(Removal::Event(id)),
             Self::Address(_) | Self::Peer(_) => None,
@@ -209,8 +210,8 @@ impl Moderator {
             (error, _) => error,
         })?;
 
-        let rules = self.moderation.rules();
-        let removed = if removes { remove(&self.writer, target, &rules).await } else { Ok(0) };
+        let removal = target.removal(&self.moderation.rules(), false).filter(|_| removes);
+        let removed = remove(&self.writer, removal).await;
         let deleted = removed.as_ref().ok().copied();
         let (by, field) = (actor.name(), target.field());
         let clients = (!matches!(target, RuleTarget::Peer(_))).then_some(disconnected);
@@ -353,8 +354,8 @@ impl Moderator {
             if token.run_until_cancelled(tokio::time::sleep(RECHECK_DELAY)).await.is_none() {
                 return;
             }
-            let rules = moderation.rules();
-            if target.is_banned(&moderation) && remove(&writer, target, &rules).await.is_err() {
+            let removal = target.removal(&moderation.rules(), true);
+            if target.is_banned(&moderation) && remove(&writer, removal).await.is_err() {
                 tracing::warn!("cannot check again for banned events");
             }
         });
@@ -362,12 +363,8 @@ impl Moderator {
 }
 
 /// Removes the stored events of a banned target. Returns their number.
-async fn remove(
-    writer: &Arc<dyn EventWriter>,
-    target: RuleTarget,
-    rules: &Rules,
-) -> Result<u64, String> {
-    let Some(removal) = target.removal(rules) else { return Ok(0) };
+async fn remove(writer: &Arc<dyn EventWriter>, removal: Option<Removal>) -> Result<u64, String> {
+    let Some(removal) = removal else { return Ok(0) };
     let writer = writer.clone();
     let removed = tasks::blocking(move || writer.remove(removal)).await;
     removed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())

@@ -251,8 +251,8 @@ async fn measure_reports_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn measure_reports_scale() {
-    // The first row is from an empty gateway, and the last three have no counts.
-    for row in &measure("scale", 10).await[1..7] {
+    // The first row is from an empty gateway, and the last four have no counts.
+    for row in &measure("scale", 11).await[1..7] {
         assert!(row["figures"]["events"].as_f64().unwrap() > 0.0, "{row}");
     }
 }

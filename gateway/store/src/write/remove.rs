@@ -152,12 +152,13 @@ fn remove_selected(
             }
             None => Ok(0),
         },
-        Removal::Author { key, keep } => match memory.author(connection, key)? {
-            Some(author) => {
-                of_author(connection, changed, author, i64::MAX, keep, DiscardReason::Banned)
-            }
-            None => Ok(0),
-        },
+        Removal::Author { key, keep, keeps_requests_to_vanish } => {
+            let Some(author) = memory.author(connection, key)? else { return Ok(0) };
+            let is_kept = |id: &EventId, kind| {
+                keep.binary_search(id).is_ok() || *keeps_requests_to_vanish && kind == kinds::VANISH
+            };
+            of_author(connection, changed, author, i64::MAX, is_kept, DiscardReason::Banned)
+        }
         Removal::Events(ids) => {
             let mut removed = 0;
             for id in ids {
@@ -189,7 +190,8 @@ pub(crate) fn remove_author_events(
     keep: &[EventId],
 ) -> rusqlite::Result<()> {
     let until = until.cast_signed();
-    of_author(connection, changed, author, until, keep, DiscardReason::Vanished)?;
+    let is_kept = |id: &EventId, _| keep.binary_search(id).is_ok();
+    of_author(connection, changed, author, until, is_kept, DiscardReason::Vanished)?;
     let key_text = key.to_string();
     let tagged: Vec<RowPosition> =
         tags.events(tag_key(b'p', &key_text)).collect::<rusqlite::Result<_>>()?;
@@ -212,19 +214,21 @@ fn of_author(
     changed: &ChangeTracker,
     author: u32,
     until: i64,
-    keep: &[EventId],
+    is_kept: impl Fn(&EventId, u16) -> bool,
     why: DiscardReason,
 ) -> rusqlite::Result<u64> {
     let mut statement = connection.prepare_cached(
-        "SELECT row, id FROM events INDEXED BY events_by_author \
+        "SELECT row, id, kind FROM events INDEXED BY events_by_author \
          WHERE author = ?1 AND created_at <= ?2",
     )?;
-    let rows: Vec<(i64, EventId)> = statement
-        .query_map(params![author, until], |found| Ok((found.get(0)?, EventId(found.get(1)?))))?
+    let rows: Vec<(i64, EventId, u16)> = statement
+        .query_map(params![author, until], |found| {
+            Ok((found.get(0)?, EventId(found.get(1)?), found.get(2)?))
+        })?
         .collect::<rusqlite::Result<_>>()?;
     let mut removed = 0;
-    for (found, id) in &rows {
-        if keep.binary_search(id).is_err() {
+    for (found, id, kind) in &rows {
+        if !is_kept(id, *kind) {
             removed += u64::from(remove_row(connection, changed, *found, why)?);
         }
     }

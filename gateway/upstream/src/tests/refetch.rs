@@ -142,6 +142,7 @@ impl Scene {
             self.remove(Removal::Author {
                 key: PublicKey::parse(&author).unwrap(),
                 keep: Arc::new([]),
+                keeps_requests_to_vanish: false,
             })
             .await;
         }

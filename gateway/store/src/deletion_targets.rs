@@ -178,6 +178,22 @@ pub(super) fn remember(
     Ok(())
 }
 
+/// Like [`remember`] for the [`other_parties`] that another replica has found. The targets may never have been here.
+pub(super) fn remember_parties(
+    connection: &Connection,
+    request: &Event,
+    parties: &[PublicKey],
+) -> rusqlite::Result<()> {
+    let is_unnamed = |key: &&PublicKey| named_readers(request).all(|named| named != **key);
+    for reader in parties.iter().filter(is_unnamed).take(MAX_READERS) {
+        for target in tombstones::named(request).take(MAX_SHARED_TARGETS) {
+            let id = mark_id(&request.pubkey, &target);
+            tombstones::delete_id(connection, &id, &complement(reader), request.created_at, None)?;
+        }
+    }
+    Ok(())
+}
+
 /// The keys that could read an event that never leaves this gateway, and that its deletion concerns.
 fn readers(event: &Event) -> impl Iterator<Item = PublicKey> {
     let is_message = kinds::is_for_parties_only(event.kind);

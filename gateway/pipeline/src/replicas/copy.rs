@@ -1,7 +1,7 @@
 //! What a replica says about an event that it sends: a further field of the event's JSON, which earlier releases
 //! ignore. Clients cannot set it, because every gateway stores and sends only the canonical form of their events.
 
-use nostr_gateway_protocol::{Event, EventId, TopicName, kinds};
+use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, kinds};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -24,6 +24,8 @@ pub struct ReplicaCopy {
     pub vanish: bool,
     /// A decision that is not shared keeps it from other relays.
     pub is_kept_back: bool,
+    /// For a request to delete messages: the other keys that read it. Only the deleted messages have named them.
+    pub parties: Vec<PublicKey>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -42,6 +44,8 @@ struct Field {
     vanish: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     kept_back: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    parties: Vec<PublicKey>,
 }
 
 impl ReplicaCopy {
@@ -49,7 +53,14 @@ impl ReplicaCopy {
     pub fn new(mut placement: Placement, origin: Origin, private: &PrivateTopics) -> Self {
         let is_public = placement.audience == Audience::Public;
         placement.topics.retain(|topic| is_public && !private.contains(topic));
-        Self { placement, origin, account: None, vanish: false, is_kept_back: false }
+        Self {
+            placement,
+            origin,
+            account: None,
+            vanish: false,
+            is_kept_back: false,
+            parties: Vec::new(),
+        }
     }
 
     /// The event's JSON with this as a field.
@@ -63,6 +74,7 @@ impl ReplicaCopy {
             relayed: self.placement.is_from_relay,
             vanish: self.vanish,
             kept_back: self.is_kept_back,
+            parties: self.parties.clone(),
         };
 
         // These types always serialize.
@@ -85,7 +97,17 @@ impl ReplicaCopy {
             return Self::new(placement, Origin::unknown_client(), &PrivateTopics::default());
         };
 
-        let Field { audience, origin, topics, writer, account, relayed, vanish, kept_back } = field;
+        let Field {
+            audience,
+            origin,
+            topics,
+            writer,
+            account,
+            relayed,
+            vanish,
+            kept_back,
+            parties,
+        } = field;
         let writer = writer.map(WriterId);
         Self {
             placement: Placement { audience, topics, writer, is_from_relay: relayed },
@@ -93,6 +115,7 @@ impl ReplicaCopy {
             account,
             vanish,
             is_kept_back: kept_back,
+            parties,
         }
     }
 }

@@ -10,8 +10,8 @@ use nostr_gateway_protocol::{Event, EventId, TopicName, kinds};
 use rusqlite::Connection;
 
 use crate::{
-    accounts, audience, event_rows, expired_versions, query::topic_number, sending::kept_back,
-    topic_members::is_member,
+    accounts, audience, deletion_targets, event_rows, expired_versions, query::topic_number,
+    sending::kept_back, topic_members::is_member,
 };
 
 /// See [`nostr_gateway_pipeline::replicas::ReplicaReader::copies`]. It includes the topic's expired versions.
@@ -68,6 +68,7 @@ fn of_row(
         vanish: event.kind == kinds::VANISH && has_vanished(connection, event)?,
         is_kept_back: is_hidden_only_here(connection, row, event)?
             || !kept_back::of_event(connection, event)?.is_empty(),
+        parties: deletion_targets::other_parties(connection, event, placement.audience)?,
         ..ReplicaCopy::new(placement, origin, private)
     })
 }

@@ -322,6 +322,9 @@ impl Writer<'_> {
             kinds::DELETION => {
                 let gone = |id: &EventId| self.memory.ids.insert(prefix(&id.0));
                 deletion_requests::delete(connection, &self.changed, event, evicted_with, gone)?;
+                if let Some(copy) = &write.copy {
+                    deletion_targets::remember_parties(connection, event, &copy.parties)?;
+                }
             }
             kinds::VANISH if write.vanish => {
                 self.memory.vanished.insert(prefix(&event.pubkey.0));

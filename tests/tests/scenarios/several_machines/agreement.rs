@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use nostr_gateway_tests::{Gateway, RawClient, ReferenceRelay, events, poll_until};
+use nostr_gateway_tests::{Gateway, RawClient, ReferenceRelay, events, free_port, poll_until};
 use nostr_sdk::{Event, Keys};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::json;
@@ -15,6 +15,8 @@ use super::{
 const STEPS: usize = 90;
 /// Every so many steps, a replica is killed, or returns.
 const STEPS_PER_FAULT: usize = 15;
+/// A replaceable kind. A profile would follow its author's notes into topics, at a time that no client can tell.
+const INTERESTS: u16 = 10_015;
 const PAGE: &str = "https://client.example.org";
 
 #[derive(Debug)]
@@ -49,7 +51,7 @@ impl Sequence {
             0..=2 => self.publish(author, "", 1, &[]),
             3 => self.publish(author, "topic/cats", 1, &[]),
             4 => self.publish(author, "", 1, &[&["e", &id]]),
-            5 => self.publish(author, "", 0, &[]),
+            5 => self.publish(author, "", INTERESTS, &[]),
             6 => self.publish(author, "", 30_023, &[&["d", "article"]]),
             7 => self.publish(author, "", 31_234, &[&["d", "draft"]]),
             8 => self.publish(author, "", 4, &[&["p", &other]]),
@@ -145,7 +147,12 @@ async fn replicas_with_kills_answer_like_a_single_gateway() {
     let (of_single, of_replicas) =
         (ReferenceRelay::start(&[]).await, ReferenceRelay::start(&[]).await);
     let single = server("single").table(&bridge(&of_single.url())).start().await;
-    let machine = |name| replica(name).table(&bridge(&of_replicas.url()));
+
+    // Without the DHT, machines that restart in turns find each other only at fixed ports.
+    let machine = |name| {
+        let bind = format!("'127.0.0.1:{}'", free_port());
+        replica(name).set("endpoint", "bind", &bind).table(&bridge(&of_replicas.url()))
+    };
 
     let first = start_first(machine("A")).await;
     let others = [add(&first, machine("B")).await, add(&first, machine("C")).await];

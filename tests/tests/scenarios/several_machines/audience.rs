@@ -43,6 +43,14 @@ async fn a_new_replica_gets_the_history_with_its_audiences_and_nothing_of_anothe
         RawClient::connect(&first.url()).await.publish_accepted(event).await;
     }
 
+    // Only the message has named its recipient, who reads the request that has deleted it.
+    let reader = Keys::generate();
+    let regretted = events::event(&author, 4, "", &[&["p", &reader.public_key().to_hex()]], now);
+    let regret = events::event(&author, 5, "", &[&["e", &regretted.id.to_hex()]], now);
+    for event in [&regretted, &regret] {
+        RawClient::connect(&first.url()).await.publish_accepted(event).await;
+    }
+
     first.interrupt().await;
     let first = first.restart_with(|builder| builder.table(MARK)).await;
     run(&first, &["topic", "create", "replicas", "--private"]).await;
@@ -53,6 +61,8 @@ async fn a_new_replica_gets_the_history_with_its_audiences_and_nothing_of_anothe
         assert_eq!(serves(&second.url(), Some(&author), event).await, expected.is_some());
     }
     assert!(serves(&second.topic_url("town"), None, &note).await);
+    assert!(serves(&second.url(), Some(&reader), &regret).await);
+    assert!(!serves(&second.url(), None, &regret).await);
     assert!(run(&second, &["topic", "sync", "replicas"]).await.contains("is in sync"));
 
     // This request reveals a private id, so it stays in `family`. The note must go anyway.

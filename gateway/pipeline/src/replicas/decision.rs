@@ -14,16 +14,18 @@ pub enum DecisionList {
     Rules(RuleList),
     /// The item is an id, and then a space and the topic if the event is hidden only there.
     Hidden,
-    /// The events of the command `delete`. If a private request has deleted one, the text is its author's key.
+    /// The events of the command `delete`. If a request that replicas may not get has deleted one, the text is its author's key.
     Deleted,
     /// Events that have left the relay for another reason, such as a ban. Unlike deleted ones, they may return.
     Withdrawn,
     /// Versions that are gone. A replica that never got one still has the older ones that it has replaced.
     RemovedVersions,
+    /// The keys whose request to vanish is gone, each with its time.
+    Vanished,
 }
 
 impl DecisionList {
-    const OWN: [Self; 7] = [
+    const OWN: [Self; 8] = [
         Self::BannedKeys,
         Self::AllowedKeys,
         Self::BannedAddresses,
@@ -31,6 +33,7 @@ impl DecisionList {
         Self::Deleted,
         Self::Withdrawn,
         Self::RemovedVersions,
+        Self::Vanished,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -43,6 +46,7 @@ impl DecisionList {
             Self::Deleted => "deleted",
             Self::Withdrawn => "withdrawn",
             Self::RemovedVersions => "removed_versions",
+            Self::Vanished => "vanished",
         }
     }
 

@@ -65,7 +65,7 @@ fn of_row(
     let origin = Origin::of_log_name(&event_rows::origin_of(connection, row)?);
     Ok(ReplicaCopy {
         account: accounts::of_row(connection, row)?,
-        vanish: event.kind == kinds::VANISH && has_vanished(connection, event)?,
+        vanish: has_vanished(connection, event)?,
         is_kept_back: is_hidden_only_here(connection, row, event)?
             || !kept_back::of_event(connection, event)?.is_empty(),
         parties: deletion_targets::other_parties(connection, event, placement.audience)?,
@@ -73,8 +73,11 @@ fn of_row(
     })
 }
 
-/// Whether this request to vanish was applied here. An import also stores those for other relays.
-fn has_vanished(connection: &Connection, request: &Event) -> rusqlite::Result<bool> {
+/// Whether this is a request to vanish that was applied here. An import also stores those for other relays.
+pub(crate) fn has_vanished(connection: &Connection, request: &Event) -> rusqlite::Result<bool> {
+    if request.kind != kinds::VANISH {
+        return Ok(false);
+    }
     connection
         .prepare_cached("SELECT 1 FROM vanished WHERE pubkey = ?1 AND until >= ?2")?
         .exists((request.pubkey.0, request.created_at.cast_signed()))

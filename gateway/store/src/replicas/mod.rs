@@ -3,11 +3,12 @@
 //! A topic of replicas has a row `replicas/ID` in the table `state`. Its value is the row of `events` up to which the
 //! earlier events were added to it. The writer adds later ones as it stores them.
 
-mod copies;
+pub(crate) mod copies;
 pub(crate) mod decisions;
 pub(crate) mod history;
 mod obedience;
 mod placements;
+pub(crate) mod removed_requests;
 pub(crate) mod removed_versions;
 
 use futures_util::future::BoxFuture;

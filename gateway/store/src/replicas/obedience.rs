@@ -85,6 +85,9 @@ fn apply(
         (Some(DecisionList::Withdrawn), Some(cause)) => {
             withdraw(connection, memory, changed, id, cause)?
         }
+        (Some(DecisionList::Vanished), Some(text)) => {
+            super::removed_requests::vanish(connection, memory, changed, &PublicKey(id.0), text)?
+        }
         (Some(DecisionList::RemovedVersions), Some(text)) => {
             super::removed_versions::apply(connection, changed, id, text)?
         }

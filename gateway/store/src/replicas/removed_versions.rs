@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::decisions;
 use crate::{
-    audience, discarded, event_rows,
+    audience, deletion_targets, discarded, event_rows,
     memory::topic_versions::ChangeTracker,
     versions,
     write::{remove, tombstones},
@@ -76,14 +76,22 @@ pub(super) fn apply(
     for row in versions::rows(connection, &pubkey, kind, &identifier)? {
         // Of two from the same second, that with the greater id is older (NIP-01).
         let event = event_rows::read_event(connection, row)?;
-        if (event.created_at, id) >= (created_at, event.id)
-            || !versions::covers(&scopes, &audience::placement_of(connection, row)?)
-        {
+        let is_older = (event.created_at, id) < (created_at, event.id)
+            && versions::covers(&scopes, &audience::placement_of(connection, row)?);
+
+        // The author's request may be gone before it gets here.
+        let is_deleted = by_author && event.id == id;
+        if !is_older && !is_deleted {
             continue;
         }
 
+        let why = if is_deleted { DiscardReason::Deleted } else { DiscardReason::Replaced };
+        if is_deleted {
+            deletion_targets::remember(connection, row, &event, created_at)?;
+        }
+        remove::remove_row(connection, changed, row, why)?;
+
         // After the operator's removal, a client may have published the older one again at another replica.
-        remove::remove_row(connection, changed, row, DiscardReason::Replaced)?;
         for (topic, _) in topics.iter().filter(|_| !by_author) {
             discarded::forget_stored(connection, changed, *topic, &event)?;
         }

@@ -38,6 +38,7 @@ pub(crate) fn remove_row(
         return Ok(false);
     };
     let event = parse(&json)?;
+    let had_vanished = replicas::copies::has_vanished(connection, &event)?;
     changed.totals.remove(WHOLE_STORE, event.kind, json.len());
     if let Some((account, cost)) = account.zip(cost) {
         changed.totals.refund(account, cost);
@@ -76,6 +77,7 @@ pub(crate) fn remove_row(
         changed.totals.remove(topic, event.kind, json.len());
 
         if !is_routine && replicas::is_replica_topic(connection, topic)? {
+            replicas::removed_requests::record(connection, changed, topic, &event, had_vanished)?;
             replicas::removed_versions::record(connection, changed, (row, &event), why)?;
             if let Some((list, text)) = decision_for_replicas(changed, &event, why) {
                 replicas::decisions::record(

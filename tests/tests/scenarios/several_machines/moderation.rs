@@ -5,8 +5,8 @@ use nostr_sdk::Keys;
 use serde_json::json;
 
 use super::{
-    MARK, SOON, add, join, kill, post, problems, replica, rules, run, server, serves, start_first,
-    visitor, wait_until_ready, wait_until_served,
+    MARK, NAME, SOON, add, join, kill, post, problems, replica, rules, run, server, serves,
+    start_first, visitor, wait_until_ready, wait_until_served,
 };
 use crate::management::call;
 
@@ -230,4 +230,36 @@ async fn a_hidden_note_that_is_imported_is_hidden_on_all_replicas_until_its_rele
     assert!(!serves(&second.url(), None, &note).await);
     run(&first, &["upstream", "release", "--import"]).await;
     wait_until_served(&second.url(), &note, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_applies_on_a_replica_that_was_away_although_a_ban_has_removed_it() {
+    let first = start_first(replica("first")).await;
+    let mut second = add(&first, replica("second")).await;
+    let (author, leaver, now) = (Keys::generate(), Keys::generate(), events::now());
+    let gone = [
+        events::event(&author, 1, "note", &[], now),
+        events::event(&author, 30_023, "article", &[&["d", "x"]], now),
+        events::event(&leaver, 1, "vanished", &[], now),
+    ];
+    for event in &gone {
+        visitor(&first.url(), None).await.publish_accepted(event).await;
+        wait_until_served(&second.url(), event, true).await;
+    }
+
+    kill(&mut second).await;
+    let address = format!("30023:{}:x", author.public_key().to_hex());
+    for request in [
+        events::event(&author, 5, "", &[&["e", &gone[0].id.to_hex()], &["a", &address]], now),
+        events::event(&leaver, 62, "", &[&["relay", NAME]], now),
+    ] {
+        visitor(&first.url(), None).await.publish_accepted(&request).await;
+        for verb in ["ban", "unban"] {
+            run(&first, &[verb, &request.pubkey.to_hex()]).await;
+        }
+    }
+
+    let second = second.restart().await;
+    wait_until_ready(&second).await;
+    assert_eq!(visitor(&second.url(), None).await.count(&[json!({})]).await, 0);
 }

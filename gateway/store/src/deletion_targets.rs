@@ -178,14 +178,24 @@ pub(super) fn remember(
     Ok(())
 }
 
-/// Like [`remember`] for the [`other_parties`] that another replica has found. The targets may never have been here.
+/// The [`other_parties`] that the request does not name, and that another replica therefore may not know.
+pub(super) fn unnamed_parties(
+    connection: &Connection,
+    request: &Event,
+    audience: Audience,
+) -> rusqlite::Result<Vec<PublicKey>> {
+    let named = BTreeSet::from_iter(named_readers(request));
+    let parties = other_parties(connection, request, audience)?.into_iter();
+    Ok(parties.filter(|key| !named.contains(key)).take(MAX_READERS).collect())
+}
+
+/// Like [`remember`] for the [`unnamed_parties`] of another replica. The targets may never have been here.
 pub(super) fn remember_parties(
     connection: &Connection,
     request: &Event,
     parties: &[PublicKey],
 ) -> rusqlite::Result<()> {
-    let is_unnamed = |key: &&PublicKey| named_readers(request).all(|named| named != **key);
-    for reader in parties.iter().filter(is_unnamed).take(MAX_READERS) {
+    for reader in parties.iter().take(MAX_READERS) {
         for target in tombstones::named(request).take(MAX_SHARED_TARGETS) {
             let id = mark_id(&request.pubkey, &target);
             tombstones::delete_id(connection, &id, &complement(reader), request.created_at, None)?;

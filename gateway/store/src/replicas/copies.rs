@@ -68,7 +68,7 @@ fn of_row(
         vanish: has_vanished(connection, event)?,
         is_kept_back: is_hidden_only_here(connection, row, event)?
             || !kept_back::of_event(connection, event)?.is_empty(),
-        parties: deletion_targets::other_parties(connection, event, placement.audience)?,
+        parties: deletion_targets::unnamed_parties(connection, event, placement.audience)?,
         ..ReplicaCopy::new(placement, origin, private)
     })
 }

@@ -13,6 +13,9 @@ use crate::{
     write::{remove, tombstones},
 };
 
+/// Any client chooses an identifier, and a page of decisions must fit into one message.
+const MAX_IDENTIFIER_BYTES: usize = 1_024;
+
 /// The text of the decision.
 #[derive(Serialize, Deserialize)]
 struct RemovedVersion {
@@ -32,8 +35,8 @@ pub(crate) fn record(
     why: DiscardReason,
 ) -> rusqlite::Result<()> {
     use DiscardReason::{Banned, Deleted, Removed};
-    let Some(identifier) = event.identifier().filter(|_| matches!(why, Banned | Deleted | Removed))
-    else {
+    let identifier = event.identifier().filter(|text| text.len() <= MAX_IDENTIFIER_BYTES);
+    let Some(identifier) = identifier.filter(|_| matches!(why, Banned | Deleted | Removed)) else {
         return Ok(());
     };
 

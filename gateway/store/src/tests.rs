@@ -541,7 +541,7 @@ async fn removing_an_author_keeps_excepted_events() {
     for note in &notes {
         write(&store, note, &[]).await;
     }
-    write(&store, &author.verified(5, 62, &[], ""), &[]).await;
+    write(&store, &author.verified(0, 62, &[], ""), &[]).await;
     let mut keep = [notes[1].id, notes[3].id];
     keep.sort();
     let removal =
@@ -550,6 +550,6 @@ async fn removing_an_author_keeps_excepted_events() {
     let removed = tasks::blocking(move || removing.remove(removal)).await.unwrap().unwrap();
     assert_eq!(removed, 2);
     let (found, _) = query(&store, &["{}"], Scope::All).await;
-    assert_eq!(found.iter().map(|event| event.created_at).collect::<Vec<_>>(), [5, 4, 2]);
+    assert_eq!(found.iter().map(|event| event.created_at).collect::<Vec<_>>(), [4, 2, 0]);
     store.close().await;
 }

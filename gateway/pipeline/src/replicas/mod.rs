@@ -2,7 +2,7 @@
 //!
 //! They are the members of a private topic that each has marked in its configuration. The store adds every event
 //! that [`is_copied`] to that topic, so gossip and reconciliation carry it. That membership is no part of the event's
-//! [`Placement`]: a [`ReplicaCopy`] travels with the event, and the receiver stores it as the sender has.
+//! [`crate::Placement`]: a [`ReplicaCopy`] travels with the event, and the receiver stores it as the sender has.
 //!
 //! What the operator bans, allows, hides or deletes travels beside the events, as an [`OperatorDecision`].
 

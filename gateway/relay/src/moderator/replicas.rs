@@ -151,7 +151,11 @@ impl Moderator {
             Ok(_) | Err(ModeratorError::NotApproved(_) | ModeratorError::NotRemoved(_))
         ) {
             let recorded = self.decisions.record(request.list_changes()).await;
-            recorded.map_err(ModeratorError::NotShared)?;
+
+            // A failure of the change itself says more, and also asks for a repeat.
+            if !matches!(result, Err(ModeratorError::NotRemoved(_))) {
+                recorded.map_err(ModeratorError::NotShared)?;
+            }
         }
         result
     }

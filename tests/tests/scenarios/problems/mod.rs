@@ -8,6 +8,7 @@ mod machine;
 mod owners;
 mod plugins;
 mod quiet;
+mod replicas;
 mod restarts;
 mod storage;
 mod streams;
@@ -66,6 +67,7 @@ table! {
     topics::an_answer_gets_its_target_or_is_shared => TargetMissing, TargetMissing;
     topics::a_removed_gateway_leaves_the_topic => TopicNotAccepted;
     topics::the_relay_of_a_mailbox_returns => MailboxFailing;
+    replicas::a_replica_is_made_equal_and_then_lost => ReplicasDiffer, ReplicaCatchingUp, ReplicaAlone;
 
     files::own_files_get_room_and_a_damaged_one_is_uploaded_again => FilesOverQuota, FilesMissing;
     #[ignore = "needs faketime"]

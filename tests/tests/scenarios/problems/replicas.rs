@@ -26,7 +26,7 @@ pub async fn a_replica_is_made_equal_and_then_lost() -> [Ended; 3] {
     let first = first.restart().await;
     let mut starting =
         listed(&first, ProblemCode::ReplicaCatchingUp, "replicas", "not reached").await;
-    assert_ne!(starting.try_command(&first).await.code, Some(0), "it is not in sync");
+    assert!(!starting.run_command(&first).await.contains("is in sync"));
     let starting = starting.ends_first(&first).await;
 
     let mut alone = listed(&first, ProblemCode::ReplicaAlone, "replicas", "only here").await;

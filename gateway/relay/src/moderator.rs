@@ -210,7 +210,7 @@ impl Moderator {
             (error, _) => error,
         })?;
 
-        let removal = target.removal(&self.moderation.rules(), false).filter(|_| removes);
+        let removal = if removes { target.removal(&self.moderation.rules(), false) } else { None };
         let removed = remove(&self.writer, removal).await;
         let deleted = removed.as_ref().ok().copied();
         let (by, field) = (actor.name(), target.field());

@@ -35,10 +35,10 @@ pub(crate) fn record(
     why: DiscardReason,
 ) -> rusqlite::Result<()> {
     use DiscardReason::{Banned, Deleted, Removed};
-    let identifier = event.identifier().filter(|text| text.len() <= MAX_IDENTIFIER_BYTES);
-    let Some(identifier) = identifier.filter(|_| matches!(why, Banned | Deleted | Removed)) else {
+    let Some(identifier) = event.identifier() else { return Ok(()) };
+    if identifier.len() > MAX_IDENTIFIER_BYTES || !matches!(why, Banned | Deleted | Removed) {
         return Ok(());
-    };
+    }
 
     // A replica that removes it later must not repeat this: an older version may have been published again since.
     let (list, id) = (DecisionList::RemovedVersions, event.id.to_string());

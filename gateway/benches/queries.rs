@@ -142,6 +142,7 @@ fn fill(store: &Store, events: u64) {
             is_known: true,
             is_expired: false,
             is_approved: false,
+            shares_files: false,
             hides: Vec::new(),
             passed: Vec::new(),
             deferred: None,

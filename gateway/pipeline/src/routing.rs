@@ -58,6 +58,12 @@ impl Routing {
         topics
     }
 
+    /// Whether the rules choose the topic of replicas for the event, and no other.
+    pub fn is_only_for_replicas(&self, event: &Event, now: u64) -> bool {
+        let topics = self.chosen(event, now);
+        !topics.is_empty() && topics.iter().all(|topic| self.private.is_for_replicas(topic))
+    }
+
     fn chosen(&self, event: &Event, now: u64) -> Vec<TopicName> {
         let routes = self.routes.load();
         let by_rule =

@@ -60,6 +60,8 @@ pub struct Write {
     pub is_expired: bool,
     /// It comes from the review queue, where it stays until it is stored.
     pub is_approved: bool,
+    /// It is public, but the routes choose only the topic of replicas for it. So it shares its files there.
+    pub shares_files: bool,
     pub deferred: Option<DeferredSharing>,
     pub hides: Vec<Hide>,
     /// The ids of the plugins that have let it pass, or that are only for other topics.
@@ -93,6 +95,7 @@ impl Write {
             is_known: true,
             is_expired: false,
             is_approved: false,
+            shares_files: false,
             deferred: None,
             hides: Vec::new(),
             passed: Vec::new(),

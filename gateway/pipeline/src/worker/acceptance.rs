@@ -133,6 +133,16 @@ fn exempt_private_from_budgets(deciding: &mut PendingDecision, shared: &Shared) 
     }
 }
 
+/// See [`Write::shares_files`]. With the settings that 0.4.0 has needed, all clients read the files of all notes.
+fn shares_files(
+    PendingDecision { event, way, placed, .. }: &PendingDecision,
+    shared: &Shared,
+) -> bool {
+    placed.placement.audience == Audience::Public
+        && placed.placement.topics.is_empty()
+        && shared.routing.is_only_for_replicas(event, way.received_at)
+}
+
 fn disclosure(deciding: &PendingDecision) -> Disclosure {
     let PendingDecision { event, way, related, .. } = deciding;
     let viewer = way.origin.viewer();
@@ -151,6 +161,7 @@ fn store(deciding: PendingDecision, effects: Effects, shared: &Shared) {
     let Effects { hides, passed, on_stored, .. } = effects;
     let disclosure = disclosure(&deciding);
     let is_expired = deciding.is_expired_version();
+    let shares_files = shares_files(&deciding, shared);
     let PendingDecision { event, account, vanish, forward, reply, permits, .. } = deciding;
     let Placed { placement, deferred, remark, .. } = deciding.placed;
     let done = Box::new(move |result: Result<WriteOutcome, StoreError>| {
@@ -181,6 +192,7 @@ fn store(deciding: PendingDecision, effects: Effects, shared: &Shared) {
         is_known,
         is_expired,
         is_approved,
+        shares_files,
         deferred,
         hides,
         passed,

@@ -1,7 +1,7 @@
 //! Indexes the notes that name files, in the transaction that stores, holds or removes them.
 
 use nostr_gateway_pipeline::{
-    Audience, LogEntry, Origin, PendingReview, StoreError,
+    Audience, LogEntry, Origin, PendingReview, StoreError, Write,
     files::{FileHash, has_web_link, named_by},
     origin::is_from_replica,
 };
@@ -29,13 +29,14 @@ pub(crate) fn add_stored(
     connection: &Connection,
     changed: &ChangeTracker,
     replica_topics: &[TopicName],
+    write: &Write,
     entries: &[LogEntry],
 ) -> rusqlite::Result<()> {
     for LogEntry { event, topic, reach, origin, .. } in entries {
-        // All clients read the files of replicas, so only a public note shares one with them.
+        // The topic of replicas has nearly all events, and all clients read its files.
         if let Some(topic) = topic
             && if replica_topics.contains(topic) {
-                matches!(reach.audience, Audience::Public | Audience::Private)
+                reach.audience == Audience::Private || write.shares_files
             } else {
                 reach.audience.is_private()
             }

@@ -103,6 +103,7 @@ impl World {
             is_known: true,
             is_expired: false,
             is_approved: false,
+            shares_files: false,
             hides: Vec::new(),
             passed: Vec::new(),
             deferred: None,

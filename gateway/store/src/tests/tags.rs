@@ -31,6 +31,7 @@ async fn events_removed_in_the_same_commit_leave_no_tags() {
             is_known: true,
             is_expired: false,
             is_approved: false,
+            shares_files: false,
             hides: Vec::new(),
             passed: Vec::new(),
             deferred: None,

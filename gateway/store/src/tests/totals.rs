@@ -86,6 +86,7 @@ async fn authors_without_events_are_deleted() {
                 is_known: true,
                 is_expired: false,
                 is_approved: false,
+                shares_files: false,
                 hides: Vec::new(),
                 passed: Vec::new(),
                 deferred: None,

@@ -112,6 +112,7 @@ impl Writer<'_> {
                         &transaction,
                         &self.changed,
                         &self.memory.replica_topics.read(),
+                        write,
                         &commit.entries[first..],
                     )?;
                     deletion_requests::equalize_timing(&transaction, write, committed)?;

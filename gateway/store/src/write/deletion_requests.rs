@@ -180,6 +180,7 @@ pub(crate) fn confine(connection: &Connection, write: &Write) -> rusqlite::Resul
         is_known: false,
         is_expired: false,
         is_approved: write.is_approved,
+        shares_files: false,
         deferred: None,
         hides: write.hides.clone(),
         passed: write.passed.clone(),

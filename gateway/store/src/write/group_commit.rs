@@ -224,6 +224,7 @@ mod tests {
             is_known: true,
             is_expired: false,
             is_approved: false,
+            shares_files: false,
             hides: Vec::new(),
             passed: Vec::new(),
             deferred: None,

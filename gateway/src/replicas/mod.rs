@@ -30,10 +30,10 @@ pub struct Obedience {
 }
 
 fn is_about_stored_event(decision: &OperatorDecision) -> bool {
-    use DecisionList::{Deleted, Hidden, RemovedVersions, Vanished, Withdrawn};
+    use DecisionList::{Deleted, Hidden, Private, RemovedVersions, Vanished, Withdrawn};
     matches!(
         DecisionList::named(&decision.list),
-        Some(Hidden | Deleted | Withdrawn | RemovedVersions | Vanished)
+        Some(Hidden | Deleted | Withdrawn | RemovedVersions | Vanished | Private)
     )
 }
 

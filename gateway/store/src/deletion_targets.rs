@@ -18,7 +18,9 @@ use super::{
     audience, discarded, event_rows,
     memory::{bloom::prefix, topic_versions::ChangeTracker},
     owners::deferred_sharing::awaits_target,
-    removed_private, versions,
+    removed_private,
+    replicas::private_events,
+    versions,
     write::tombstones::{self, Deleted},
 };
 
@@ -103,7 +105,7 @@ fn stored(
     Ok(widest.map(|widest| Placement { topics: Vec::from_iter(topics), ..widest }))
 }
 
-/// The placement of a target that is no longer stored.
+/// The placement of a target that is no longer stored, or that only another replica has.
 fn former(
     connection: &Connection,
     author: &PublicKey,
@@ -112,8 +114,12 @@ fn former(
     if is_saved_reader(connection, author, named, author)? {
         return Ok(Some(Placement::new(Audience::Parties, Vec::new())));
     }
-    let Deleted::Id(id) = named else { return Ok(None) };
-    let Some(former) = discarded::former_placement(connection, id)? else { return Ok(None) };
+    let Deleted::Id(id) = named else {
+        return private_events::find(connection, &mark_id(author, named));
+    };
+    let Some(former) = discarded::former_placement(connection, id)? else {
+        return private_events::find_of_author(connection, id, author);
+    };
     if let Some(recorded) = discarded::author_of(connection, id)? {
         return Ok((recorded == prefix(&author.0)).then_some(former));
     }

@@ -311,6 +311,34 @@ pub(super) fn release_removed(
     release::forget(connection, changed, is_removed, values).map(drop)
 }
 
+/// An SQL condition: a request has deleted the event whose id and its first bytes are `?2` and `?1`, in a topic of
+/// replicas. The causes of [`DiscardReason::Deleted`] and [`DiscardReason::Vanished`] are `?3` and `?4`.
+const IS_DELETED_AT_REPLICAS: &str = "substr(id, 1, 8) = ?1 AND id = ?2 AND cause & 15 IN (?3, ?4) \
+     AND EXISTS (SELECT 1 FROM state WHERE name = 'replicas/' || gone.topic)";
+
+fn of_deleted(id: &EventId) -> (&[u8], [u8; 32], i64, i64) {
+    (&id.0[..8], id.0, number(DiscardReason::Deleted), number(DiscardReason::Vanished))
+}
+
+/// Whether a request to delete or vanish has taken this event from the replicas.
+pub(super) fn was_deleted_at_replicas(
+    connection: &Connection,
+    id: &EventId,
+) -> rusqlite::Result<bool> {
+    let sql = format!("SELECT 1 FROM gone INDEXED BY gone_by_id WHERE {IS_DELETED_AT_REPLICAS}");
+    connection.prepare_cached(&sql)?.exists(of_deleted(id))
+}
+
+/// Lets replicas deliver such an event again. A tombstone that is left still refuses it.
+pub(super) fn release_deleted(
+    connection: &Connection,
+    changed: &ChangeTracker,
+    id: &EventId,
+) -> rusqlite::Result<()> {
+    changed.all();
+    release::forget(connection, changed, IS_DELETED_AT_REPLICAS, of_deleted(id)).map(drop)
+}
+
 /// The ids for which [`is_removed`] is true, in index order.
 pub(super) const REMOVED_IDS: &str = "SELECT substr(id, 1, 8) FROM gone WHERE topic = 0";
 

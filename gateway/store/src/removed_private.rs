@@ -6,7 +6,7 @@ use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
-use super::{audience, owners::deferred_sharing, versions};
+use super::{audience, owners::deferred_sharing, replicas::private_events, versions};
 
 /// Beyond this many rows, the oldest are deleted.
 const MAX_ROWS: i64 = 1_000_000;
@@ -61,10 +61,15 @@ pub(super) fn add_keys(
     trim.execute([connection.last_insert_rowid() - MAX_ROWS]).map(drop)
 }
 
-/// Where the event with this id or address key was.
+/// Where the event with this id or address key was, or where another replica has it.
 pub(super) fn find(connection: &Connection, key: &EventId) -> rusqlite::Result<Option<Placement>> {
     let mut statement =
         connection.prepare_cached("SELECT topics FROM removed_private WHERE key = ?1")?;
     let topics: Option<String> = statement.query_row([key.0], |row| row.get(0)).optional()?;
-    Ok(topics.map(|topics| Placement::private(serde_json::from_str(&topics).unwrap_or_default())))
+    match topics {
+        Some(topics) => {
+            Ok(Some(Placement::private(serde_json::from_str(&topics).unwrap_or_default())))
+        }
+        None => private_events::find(connection, key),
+    }
 }

@@ -11,7 +11,7 @@ use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::{
     Store, audience, discarded, files, memory::topic_versions::ChangeTracker, removed_private,
-    sending::kept_back, stream_retries, write::queue::WriteCommand,
+    replicas::private_events, sending::kept_back, stream_retries, write::queue::WriteCommand,
 };
 use crate::event_rows;
 
@@ -185,6 +185,7 @@ pub(crate) fn put(
         waiting.as_ref().map(|waiting| serde_json::json!(waiting).to_string()),
         is_trusted,
     ))?;
+    private_events::add_if_secret(connection, changed, event, placement)?;
     files::notes::add_held(connection, changed, review)
 }
 

@@ -13,6 +13,7 @@ mod hidden;
 mod hidden_ids;
 mod log_pages;
 mod plugins;
+mod replicas;
 mod sending;
 mod tags;
 mod topic_log;

@@ -22,10 +22,12 @@ pub enum DecisionList {
     RemovedVersions,
     /// The keys whose request to vanish is gone, each with its time.
     Vanished,
+    /// The digests of the ids, addresses and rooms of other private topics. What names one of them must not be public.
+    Private,
 }
 
 impl DecisionList {
-    const OWN: [Self; 8] = [
+    const OWN: [Self; 9] = [
         Self::BannedKeys,
         Self::AllowedKeys,
         Self::BannedAddresses,
@@ -34,6 +36,7 @@ impl DecisionList {
         Self::Withdrawn,
         Self::RemovedVersions,
         Self::Vanished,
+        Self::Private,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -47,6 +50,7 @@ impl DecisionList {
             Self::Withdrawn => "withdrawn",
             Self::RemovedVersions => "removed_versions",
             Self::Vanished => "vanished",
+            Self::Private => "private",
         }
     }
 

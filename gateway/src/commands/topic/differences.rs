@@ -109,7 +109,7 @@ impl Difference {
                 &format!("held by {plugin} or refused in review")
             }
             (Why::Refused, Some(RefusingRule::Ban)) => "refused by a ban",
-            (Why::Refused, Some(RefusingRule::Limit)) => "refused by a limit",
+            (Why::Refused, Some(RefusingRule::Limit)) => "refused by a limit or a setting",
             (Why::Refused, None) => "refused by a rule",
             (Why::OverBudget, _) => "expired, evicted or over budget",
             (Why::Removed, _) => "removed by the operator",

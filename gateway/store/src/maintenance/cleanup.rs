@@ -15,6 +15,7 @@ use super::{Maintenance, selection::Evictor};
 use crate::{
     memory::{Rebuilding, topic_versions::ChangeTracker},
     open,
+    replicas::decisions,
     totals::{self, WHOLE_STORE},
     write::{queue::WriteCommand, tombstones},
 };
@@ -28,7 +29,7 @@ pub(crate) const AUTHORS_SQL: &str = "SELECT author, EXISTS (SELECT 1 FROM event
      INDEXED BY events_by_author WHERE events.author = authors.author) FROM authors \
      WHERE author > ?1 AND author < (SELECT max(author) FROM authors) ORDER BY author LIMIT ?2";
 
-/// Interval between checks of the number of tombstones.
+/// Interval between checks of the number of tombstones, and of decisions for replicas.
 const TOMBSTONE_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
 impl Maintenance {
@@ -38,6 +39,7 @@ impl Maintenance {
         if self.tombstones_checked.is_none_or(|at| at.elapsed() >= TOMBSTONE_CHECK_INTERVAL) {
             self.writes.backpressure.release();
             tombstones::trim(&self.database, &self.writes)?;
+            decisions::trim(&self.database, &self.writes, decisions::MAX_PER_GROUP)?;
             self.tombstones_checked = Some(Instant::now());
             // Also count removals of earlier runs: there are at most as many authors as events.
             let count = "SELECT count(*) FROM authors";

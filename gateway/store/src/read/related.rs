@@ -16,7 +16,7 @@ use crate::{
     memory::{MemoryIndex, bloom::prefix},
     owners::deferred_sharing,
     removed_private,
-    replicas::IS_REPLICA_TOPIC,
+    replicas::{IS_REPLICA_TOPIC, private_events},
     review_queue, versions,
 };
 
@@ -48,6 +48,7 @@ impl Store {
                     related.present = unstored_private(&snapshot, memory, &event.id)?;
                 }
                 add_answered(&snapshot, memory, event, &mut related)?;
+                related.answered.extend(rooms_elsewhere(&snapshot, &self.private, event)?);
                 related.hinted_topics = hinted_topics(&snapshot, memory, &self.private, event)?;
             }
             Ok(related)
@@ -99,6 +100,17 @@ fn unstored_private(
     Ok(found.filter(|found| matches!(found.audience, Audience::Private | Audience::Isolated)))
 }
 
+/// The rooms that the event is for, and that only other replicas have. A member redirects it to its room instead.
+fn rooms_elsewhere(
+    connection: &Connection,
+    private: &PrivateTopics,
+    event: &Event,
+) -> rusqlite::Result<Vec<Placement>> {
+    let mut rooms = private_events::rooms_of(connection, event)?;
+    rooms.retain(|room| !room.topics.iter().any(|topic| private.is_joined(topic)));
+    Ok(rooms)
+}
+
 /// See [`Related::hinted_topics`]. A client's local copy does not show where an event is from.
 fn hinted_topics(
     connection: &Connection,
@@ -136,11 +148,16 @@ fn add_answered(
     if let Some(identifier) = event.identifier().filter(|_| !kinds::is_list_or_profile(event.kind))
     {
         let rows = versions::rows(connection, &event.pubkey, event.kind, identifier)?;
+        let key = removed_private::address_key(&event.pubkey, event.kind, identifier);
+
         // A version that has outlasted a newer, private one does not make the next one public.
-        if rows.first().map_or(Ok(true), |row| versions::is_older(connection, *row))? {
-            let key = removed_private::address_key(&event.pubkey, event.kind, identifier);
-            answered.extend(removed_private::find(connection, &key)?);
-        }
+        answered.extend(match rows.first() {
+            Some(&row) if !versions::is_older(connection, row)? => {
+                let is_private = audience::of_row(connection, row)?.is_private();
+                private_events::find_newer(connection, &key, row)?.filter(|_| !is_private)
+            }
+            _ => removed_private::find(connection, &key)?,
+        });
     }
     for reference in references::of(event) {
         let row = super::context::named_rows(connection, memory, &reference)?.first().copied();

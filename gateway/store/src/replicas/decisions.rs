@@ -11,14 +11,27 @@ use nostr_gateway_protocol::{EventId, TopicName};
 use nostr_gateway_sys::clock::since_epoch;
 use rusqlite::{Connection, OptionalExtension, params};
 
-use crate::{Store, memory::topic_versions::ChangeTracker, tables::number};
+use crate::{
+    Store,
+    memory::topic_versions::ChangeTracker,
+    tables::number,
+    write::queue::{WriteCommand, WriteQueue},
+};
 
 /// Decisions in one page.
 const PAGE: usize = 500;
-/// A replica that was away for more removals of events than this misses the oldest.
-const MAX_REMOVALS: u32 = 1_000_000;
+/// The lists that grow with what clients do. Each group keeps its newest [`MAX_PER_GROUP`] decisions.
+const LIMITED: [&[DecisionList]; 2] = {
+    use DecisionList::{Deleted, Private, RemovedVersions, Vanished, Withdrawn};
+    [&[Deleted, Withdrawn, RemovedVersions, Vanished], &[Private]]
+};
+pub(crate) const MAX_PER_GROUP: u32 = 1_000_000;
+/// Decisions that are deleted in one commit.
+const CHUNK: usize = 2_000;
 /// The text of a withdrawal whose event has become private. That of a ban has none.
 pub(crate) const PRIVATE: &str = "private";
+/// The text of a withdrawal whose event has a newer version.
+pub(crate) const REPLACED: &str = "replaced";
 
 fn now() -> u64 {
     u64::try_from(since_epoch().as_micros()).unwrap_or(u64::MAX)
@@ -135,26 +148,41 @@ pub(super) fn cursor(connection: &Connection, peer: PeerId) -> rusqlite::Result<
     Ok(found.optional()?.map_or(0, i64::cast_unsigned))
 }
 
-/// Deletes the oldest removals beyond the limit, and the decisions that no longer describe this gateway.
-pub(super) fn tidy(connection: &Connection) -> rusqlite::Result<usize> {
-    let removals = connection.execute(
-        "DELETE FROM decisions WHERE number IN (SELECT number FROM decisions \
-         WHERE list IN (?1, ?2, ?3) ORDER BY number DESC LIMIT -1 OFFSET ?4)",
-        (
-            DecisionList::Deleted.name(),
-            DecisionList::Withdrawn.name(),
-            DecisionList::RemovedVersions.name(),
-            MAX_REMOVALS,
-        ),
-    )?;
+/// Deletes the oldest decisions of each [`LIMITED`] group beyond `max`.
+pub(crate) fn trim(
+    connection: &Connection,
+    writes: &WriteQueue,
+    max: u32,
+) -> Result<(), StoreError> {
+    for group in LIMITED {
+        // The plus makes SQLite read in the order of the numbers, instead of sorting the whole group.
+        let names = Vec::from_iter(group.iter().map(|list| format!("'{}'", list.name())));
+        let in_group =
+            format!("SELECT number FROM decisions WHERE +list IN ({})", names.join(", "));
 
-    // A restore does not bring back a right that was revoked since the backup. Neither must a new replica.
-    let revoked = connection.execute(
+        let sql = format!("{in_group} ORDER BY number DESC LIMIT -1 OFFSET ?1");
+        let mut select = connection.prepare(&sql)?;
+        let excess = select.query_map([max], |row| row.get(0))?;
+        let excess: Vec<i64> = excess.collect::<Result<_, _>>()?;
+
+        for chunk in excess.chunks(CHUNK).map(Vec::from) {
+            let delete = Box::new(move |connection: &Connection, _: &ChangeTracker| {
+                let mut delete = connection.prepare("DELETE FROM decisions WHERE number = ?1")?;
+                chunk.iter().map(|number| Ok(delete.execute([number])? as u64)).sum()
+            });
+            writes.send_and_wait(|answer| WriteCommand::Run(delete, answer))?;
+        }
+    }
+    Ok(())
+}
+
+/// A restore does not bring back a right that was revoked since the backup. Neither must a new replica.
+pub(super) fn delete_revoked(connection: &Connection) -> rusqlite::Result<usize> {
+    connection.execute(
         "DELETE FROM decisions WHERE list = ?1 AND text NOT NULL AND NOT is_refused \
          AND item NOT IN (SELECT item FROM moderation WHERE list = ?1)",
         [DecisionList::AllowedKeys.name()],
-    )?;
-    Ok(removals + revoked)
+    )
 }
 
 impl Store {

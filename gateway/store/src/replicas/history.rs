@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{TopicName, kinds, kinds::TopicPart};
 use rusqlite::{Connection, params};
 
-use super::decisions;
+use super::{decisions, private_events};
 use crate::{Store, audience, discarded, event_rows, memory::topic_versions::ChangeTracker};
 
 /// Events in one commit.
@@ -42,6 +42,8 @@ impl Store {
         *self.memory.replica_topics.write() = names;
 
         for (topic, name) in self.query(|connection| Ok(super::topics(connection)?)).await? {
+            self.add_removed_private(topic).await?;
+
             let add = move |connection: &Connection, changed: &ChangeTracker| {
                 add_chunk(connection, changed, topic)
             };
@@ -53,7 +55,26 @@ impl Store {
                 examined += count;
             }
         }
-        self.change(decisions::tidy).await.map(drop)
+        self.change(decisions::delete_revoked).await.map(drop)
+    }
+
+    /// Comes before the first stored event is added to the topic, so that it begins again after a crash.
+    async fn add_removed_private(&self, topic: i64) -> Result<(), StoreError> {
+        let sql = "SELECT 1 FROM state WHERE name = 'replicas/' || ?1 AND value = 0";
+        if !self.query(move |connection| Ok(connection.prepare(sql)?.exists([topic])?)).await? {
+            return Ok(());
+        }
+
+        let mut after = 0;
+        loop {
+            let add = move |connection: &Connection, changed: &ChangeTracker| {
+                private_events::add_removed(connection, changed, after)
+            };
+            after = self.writes.change(add).await?;
+            if after == 0 {
+                return Ok(());
+            }
+        }
     }
 
     /// Whether this replica began without events, and has never caught up.
@@ -145,7 +166,15 @@ fn add(
     let mut insert = connection.prepare_cached(
         "INSERT OR IGNORE INTO memberships (topic, created_at, event, part) VALUES (?1, ?2, ?3, ?4)",
     )?;
-    if belongs(connection, row, kind, audience::decode(value, kind))
+    let audience = audience::decode(value, kind);
+    if matches!(audience, Audience::Private | Audience::Isolated)
+        && let Ok(event) = event_rows::read_event(connection, row)
+    {
+        let placement = audience::placement_of(connection, row)?;
+        private_events::add_if_secret(connection, changed, &event, &placement)?;
+    }
+
+    if belongs(connection, row, kind, audience)
         && insert.execute(params![topic, created_at, row, TopicPart::of(kind).number()])? > 0
     {
         changed.totals.add(topic, kind, bytes as usize);

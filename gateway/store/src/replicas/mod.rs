@@ -8,6 +8,7 @@ pub(crate) mod decisions;
 pub(crate) mod history;
 mod obedience;
 mod placements;
+pub(crate) mod private_events;
 pub(crate) mod removed_requests;
 pub(crate) mod removed_versions;
 

@@ -85,6 +85,9 @@ fn apply(
         (Some(DecisionList::Withdrawn), Some(cause)) => {
             withdraw(connection, memory, changed, id, cause)?
         }
+        (Some(DecisionList::Withdrawn), None) => {
+            discarded::release_deleted(connection, changed, &id)?
+        }
         (Some(DecisionList::Vanished), Some(text)) => {
             super::removed_requests::vanish(connection, memory, changed, &PublicKey(id.0), text)?
         }
@@ -139,6 +142,10 @@ fn withdraw(
     let Some(row) = event_rows::row_of(connection, &id)? else { return Ok(()) };
     if super::is_private(connection, row)? {
         return Ok(());
+    }
+
+    if cause == decisions::REPLACED {
+        return remove::remove_row(connection, changed, row, DiscardReason::Replaced).map(drop);
     }
 
     // This gateway refuses the ban of an owner, and so its effects.

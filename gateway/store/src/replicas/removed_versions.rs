@@ -27,6 +27,11 @@ struct RemovedVersion {
     by_author: bool,
 }
 
+/// Whether [`record`] cannot name the event's address. Replicas must then learn of each version that is replaced.
+pub(crate) fn has_long_identifier(event: &Event) -> bool {
+    event.identifier().is_some_and(|identifier| identifier.len() > MAX_IDENTIFIER_BYTES)
+}
+
 /// Records the removal of the event in this row of a topic of replicas, if it is a version.
 pub(crate) fn record(
     connection: &Connection,
@@ -36,7 +41,7 @@ pub(crate) fn record(
 ) -> rusqlite::Result<()> {
     use DiscardReason::{Banned, Deleted, Removed};
     let Some(identifier) = event.identifier() else { return Ok(()) };
-    if identifier.len() > MAX_IDENTIFIER_BYTES || !matches!(why, Banned | Deleted | Removed) {
+    if has_long_identifier(event) || !matches!(why, Banned | Deleted | Removed) {
         return Ok(());
     }
 

@@ -79,15 +79,12 @@ pub(crate) fn remove_row(
         if !is_routine && replicas::is_replica_topic(connection, topic)? {
             replicas::removed_requests::record(connection, changed, topic, &event, had_vanished)?;
             replicas::removed_versions::record(connection, changed, (row, &event), why)?;
-            if let Some((list, text)) = decision_for_replicas(changed, &event, why) {
-                replicas::decisions::record(
-                    connection,
-                    changed,
-                    list,
-                    &event.id.to_string(),
-                    Some(&text),
-                )?;
-            }
+        }
+        if let Some((list, text)) = decision_for_replicas(changed, &event, why)
+            && replicas::is_replica_topic(connection, topic)?
+        {
+            let id = event.id.to_string();
+            replicas::decisions::record(connection, changed, list, &id, Some(&text))?;
         }
     }
     connection.prepare_cached("DELETE FROM events WHERE row = ?1")?.execute([row])?;
@@ -122,6 +119,9 @@ fn decision_for_replicas(
 ) -> Option<(DecisionList, String)> {
     match why {
         DiscardReason::Banned => Some((DecisionList::Withdrawn, String::new())),
+        DiscardReason::Replaced if replicas::removed_versions::has_long_identifier(event) => {
+            Some((DecisionList::Withdrawn, replicas::decisions::REPLACED.to_owned()))
+        }
         DiscardReason::Deleted | DiscardReason::Vanished if changed.is_request_private.get() => {
             Some((DecisionList::Deleted, event.pubkey.to_string()))
         }

@@ -1,26 +1,14 @@
 //! Tests that being copied to a replica changes no event's audience.
 
-use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, events, poll_until};
+use nostr_gateway_tests::{GatewayBuilder, RawClient, ReferenceRelay, events, poll_until};
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
 use super::{
-    MARK, RELEASED_SETTINGS, SOON, add, bridge, join, kill, post, problems, replica, run, server,
-    serves, start_first, visitor, wait_until_ready, wait_until_served,
+    MARK, SOON, add, audience, bridge, join, kill, post, problems, replica, run, server, serves,
+    start_first, visitor, wait_for_audience, wait_until_ready, wait_until_served,
+    with_released_settings,
 };
-use crate::GATEWAY;
-
-async fn audience(gateway: &Gateway, event: &Event) -> Option<String> {
-    let place = gateway.command(&["where", &event.id.to_hex(), "--json"]).await;
-    (place.code == Some(0)).then(|| place.json()["audience"].as_str().map(str::to_owned))?
-}
-
-async fn wait_for_audience(gateway: &Gateway, event: &Event, expected: Option<&str>) {
-    poll_until(&format!("{:?} is {expected:?}", event.content), SOON, async || {
-        (audience(gateway, event).await.as_deref() == expected).then_some(())
-    })
-    .await;
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_replica_gets_the_history_with_its_audiences_and_nothing_of_another_private_topic() {
@@ -106,10 +94,7 @@ async fn a_later_change_of_the_audience_reaches_a_replica_also_if_it_was_away() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_released_settings_one_stream_sends_the_public_notes_of_all_replicas() {
-    let machine = |name| {
-        let builder = GatewayBuilder::new(GATEWAY, name).open_access().table(RELEASED_SETTINGS);
-        builder.unset("topics", "join").unset("topics", "default")
-    };
+    let machine = with_released_settings;
     let relay = ReferenceRelay::start(&[]).await;
     let first = start_first(machine("first").table(&bridge(&relay.url()))).await;
     let second = add(&first, machine("second")).await;

@@ -2,7 +2,9 @@
 
 mod agreement;
 mod audience;
+mod files;
 mod moderation;
+mod other_topics;
 mod readiness;
 mod released;
 
@@ -51,6 +53,11 @@ fn server(name: &str) -> GatewayBuilder {
 
 fn replica(name: &str) -> GatewayBuilder {
     server(name).table(MARK)
+}
+
+fn with_released_settings(name: &str) -> GatewayBuilder {
+    let builder = GatewayBuilder::new(GATEWAY, name).open_access().table(RELEASED_SETTINGS);
+    builder.unset("topics", "join").unset("topics", "default")
 }
 
 async fn run(gateway: &Gateway, command: &[&str]) -> String {
@@ -124,6 +131,18 @@ async fn wait_until_served(url: &str, event: &Event, expected: bool) {
     let what = format!("{url} serves {:?}: {expected}", event.content);
     poll_until(&what, SOON, async || (serves(url, None, event).await == expected).then_some(()))
         .await;
+}
+
+async fn audience(gateway: &Gateway, event: &Event) -> Option<String> {
+    let place = gateway.command(&["where", &event.id.to_hex(), "--json"]).await;
+    (place.code == Some(0)).then(|| place.json()["audience"].as_str().map(str::to_owned))?
+}
+
+async fn wait_for_audience(gateway: &Gateway, event: &Event, expected: Option<&str>) {
+    poll_until(&format!("{:?} is {expected:?}", event.content), SOON, async || {
+        (audience(gateway, event).await.as_deref() == expected).then_some(())
+    })
+    .await;
 }
 
 /// Publishes a note as a visitor.

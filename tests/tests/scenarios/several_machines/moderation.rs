@@ -193,8 +193,10 @@ async fn a_version_stays_replaced_although_a_replica_has_missed_its_deleted_succ
     let first = start_first(replica("first")).await;
     let mut second = add(&first, replica("second")).await;
     let (author, now) = (Keys::generate(), events::now());
+    let too_long = "x".repeat(1_025);
     let versions = |time| {
-        ["by operator", "by author"].map(|d| events::event(&author, 30_023, d, &[&["d", d]], time))
+        let identifiers = ["by operator", "by author", &too_long];
+        identifiers.map(|d| events::event(&author, 30_023, d, &[&["d", d]], time))
     };
     let (old, new) = (versions(now - 10), versions(now));
     for event in &old {
@@ -207,7 +209,7 @@ async fn a_version_stays_replaced_although_a_replica_has_missed_its_deleted_succ
     for event in new.iter().chain([&request]) {
         visitor(&first.url(), None).await.publish_accepted(event).await;
     }
-    run(&first, &["delete", "--yes", &json!({"ids": [new[0].id]}).to_string()]).await;
+    run(&first, &["delete", "--yes", &json!({"ids": [new[0].id, new[2].id]}).to_string()]).await;
 
     let second = second.restart().await;
     wait_until_ready(&second).await;

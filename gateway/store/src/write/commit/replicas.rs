@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use super::Writer;
 use crate::{
     audience, discarded, event_rows,
-    replicas::{decisions, history},
+    replicas::{decisions, history, private_events},
 };
 
 impl Writer<'_> {
@@ -43,6 +43,17 @@ impl Writer<'_> {
             }
             _ => return Ok(()),
         };
+
+        private_events::update(connection, &self.changed, &write.event, &placement)?;
+
+        // Other replicas may have given up on an event whose deletion has ended since.
+        if write.copy.is_none()
+            && matches!(outcome, WriteOutcome::New(_))
+            && discarded::was_deleted_at_replicas(connection, &write.event.id)?
+        {
+            let id = write.event.id.to_string();
+            decisions::record(connection, &self.changed, DecisionList::Withdrawn, &id, None)?;
+        }
 
         for topic in &topics {
             if !is_copied(&write.event, placement.audience) {

@@ -80,6 +80,8 @@ pub struct Related {
     pub hinted_topics: Vec<String>,
     /// It names an answer that waits for its target.
     pub answers_waiting: bool,
+    /// It is for the room of some replica.
+    pub is_for_room: bool,
     /// For a client's event on `/`: the joined public topics of the events whose context it is.
     pub context_of: Vec<TopicName>,
 }
@@ -143,6 +145,7 @@ pub(super) fn place(
     placing.check_intrusion()?;
 
     let mut placed = placing.as_new()?;
+    placing.check_room_elsewhere(&placed.wanted)?;
     if let Some(present) = &related.present {
         placed = placing.as_known(placed, present, conceal_presence)?;
     }

@@ -101,6 +101,10 @@ impl ReplicaRules for Obedience {
         self.settings.hashes()
     }
 
+    fn record_rooms(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.store.record_rooms().boxed()
+    }
+
     fn is_new(&self) -> BoxFuture<'_, Result<bool, StoreError>> {
         self.store.is_new_replica().boxed()
     }

@@ -311,8 +311,7 @@ pub(super) fn release_removed(
     release::forget(connection, changed, is_removed, values).map(drop)
 }
 
-/// An SQL condition: a request has deleted the event whose id and its first bytes are `?2` and `?1`, in a topic of
-/// replicas. The causes of [`DiscardReason::Deleted`] and [`DiscardReason::Vanished`] are `?3` and `?4`.
+/// An SQL condition: a request has taken the event from a topic of replicas. [`of_deleted`] gives its values.
 const IS_DELETED_AT_REPLICAS: &str = "substr(id, 1, 8) = ?1 AND id = ?2 AND cause & 15 IN (?3, ?4) \
      AND EXISTS (SELECT 1 FROM state WHERE name = 'replicas/' || gone.topic)";
 

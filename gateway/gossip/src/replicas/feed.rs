@@ -51,7 +51,11 @@ pub async fn serve(
     loop {
         let placed = tokio::select! {
             () = topic_sync.closed.cancelled() => return Ok(true),
-            _ = ticks.tick() => Vec::new(),
+            _ = ticks.tick() => {
+                // A disk that cannot be written is a problem of its own, and must not end the stream.
+                let _ = services.rules.record_rooms().await;
+                Vec::new()
+            }
             Ok(()) = decided.changed() => Vec::new(),
             entries = log.read() => placed_here(&entries),
         };

@@ -25,7 +25,7 @@ pub(super) fn place(
     }
 
     let placement = match &related.present {
-        Some(present) => merged(present, &wanted, event.kind == kinds::DELETION, private),
+        Some(present) => merged(present, &wanted, event.kind == kinds::DELETION),
         None => wanted.clone(),
     };
     Placed { placement, wanted, deferred: None, remark: None }
@@ -37,15 +37,10 @@ pub(crate) fn refusal(topic: Option<&TopicName>, private: &PrivateTopics) -> Opt
     (!is_replica).then(|| Reason::restricted("it is only for the replicas of its relay"))
 }
 
-/// A copy makes an event public, and adds its topics. What is private here stays so.
-fn merged(
-    present: &Placement,
-    wanted: &Placement,
-    is_request: bool,
-    private: &PrivateTopics,
-) -> Placement {
+/// A public copy makes an event public, as a public topic does, and adds its topics. The other replica serves it already.
+fn merged(present: &Placement, wanted: &Placement, is_request: bool) -> Placement {
     let mut merged = present.clone();
-    if wanted.audience == Audience::Public && !private.audience_for_clients(present).is_private() {
+    if wanted.audience == Audience::Public && present.audience != Audience::Parties {
         merged.audience = Audience::Public;
         extend(&mut merged.topics, wanted.topics.iter().cloned());
     }
@@ -68,10 +63,9 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_widens_only_what_all_clients_read() {
+    fn only_a_public_copy_widens_an_event() {
         use Audience::*;
 
-        let private = PrivateTopics::default().with_replicas([TopicName::new("replicas").unwrap()]);
         let (old, in_town) = (placed(Local(LocalReason::Old), &[]), placed(Public, &["town"]));
         for (present, copy, expected) in [
             (&old, &in_town, &in_town),
@@ -79,12 +73,13 @@ mod tests {
             (&in_town, &placed(Private, &["replicas"]), &in_town),
             (&in_town, &placed(Public, &["cats"]), &placed(Public, &["town", "cats"])),
             (&placed(Private, &["replicas"]), &in_town, &placed(Public, &["replicas", "town"])),
-            (&placed(Private, &["family"]), &in_town, &placed(Private, &["family"])),
-            (&placed(Isolated, &[]), &in_town, &placed(Isolated, &[])),
+            (&placed(Private, &["family"]), &in_town, &placed(Public, &["family", "town"])),
+            (&placed(Private, &["family"]), &old, &placed(Private, &["family"])),
+            (&placed(Isolated, &[]), &in_town, &in_town),
             (&placed(Isolated, &[]), &placed(Parties, &[]), &placed(Parties, &[])),
             (&placed(Parties, &[]), &in_town, &placed(Parties, &[])),
         ] {
-            assert_eq!(&merged(present, copy, true, &private), expected, "{present:?} + {copy:?}");
+            assert_eq!(&merged(present, copy, true), expected, "{present:?} + {copy:?}");
         }
     }
 }

@@ -5,7 +5,7 @@
 use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName};
 
 use super::Placing;
-use crate::{Origin, Routing, Target};
+use crate::{Origin, Placement, Routing, Target};
 
 const NOT_A_WRITER: &str = "this client may not write to the group that the event is for";
 const SEVERAL_ROOMS: &str = "the event is for more than one room";
@@ -61,6 +61,17 @@ impl Placing<'_> {
         let deletes_there = matches!(way.target, Target::Successor(_))
             || related.obsoleted.iter().any(|target| target.topics.contains(topic));
         !(self.is_request() && deletes_there)
+    }
+
+    /// Refuses an event for a room that only other replicas have. It cannot enter that room from here.
+    pub(super) fn check_room_elsewhere(&self, wanted: &Placement) -> Result<(), Reason> {
+        let Self { event, way, related, routing, .. } = self;
+        let is_elsewhere = related.is_for_room && !routing.private.may_be_for_any_room(event);
+        let is_confidential = wanted.audience.is_private() || routing.is_personal(event);
+        if is_elsewhere && !is_confidential && !matches!(way.target, Target::Shared(_)) {
+            return Err(Reason::restricted(NOT_A_WRITER));
+        }
+        Ok(())
     }
 
     /// Refuses an event from outside that is meant for nothing but its room. It would be public without that topic.

@@ -24,6 +24,8 @@ pub struct ReplicaCopy {
     pub vanish: bool,
     /// A decision that is not shared keeps it from other relays.
     pub is_kept_back: bool,
+    /// See [`crate::Write::shares_files`].
+    pub shares_files: bool,
     /// For a request to delete messages: the other keys that read it. Only the deleted messages have named them.
     pub parties: Vec<PublicKey>,
 }
@@ -44,6 +46,8 @@ struct Field {
     vanish: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     kept_back: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    files: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     parties: Vec<PublicKey>,
 }
@@ -59,6 +63,7 @@ impl ReplicaCopy {
             account: None,
             vanish: false,
             is_kept_back: false,
+            shares_files: false,
             parties: Vec::new(),
         }
     }
@@ -74,6 +79,7 @@ impl ReplicaCopy {
             relayed: self.placement.is_from_relay,
             vanish: self.vanish,
             kept_back: self.is_kept_back,
+            files: self.shares_files,
             parties: self.parties.clone(),
         };
 
@@ -106,6 +112,7 @@ impl ReplicaCopy {
             relayed,
             vanish,
             kept_back,
+            files,
             parties,
         } = field;
         let writer = writer.map(WriterId);
@@ -115,6 +122,7 @@ impl ReplicaCopy {
             account,
             vanish,
             is_kept_back: kept_back,
+            shares_files: files,
             parties,
         }
     }

@@ -90,6 +90,9 @@ pub trait ReplicaRules: Send + Sync + 'static {
 
     fn settings(&self) -> SharedSettings;
 
+    /// Saves a decision for each new room of this gateway, so that the other replicas do not publish its events.
+    fn record_rooms(&self) -> BoxFuture<'_, Result<(), StoreError>>;
+
     /// Whether this replica began without events, and has never caught up.
     fn is_new(&self) -> BoxFuture<'_, Result<bool, StoreError>>;
 

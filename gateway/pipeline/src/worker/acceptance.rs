@@ -138,8 +138,14 @@ fn shares_files(
     PendingDecision { event, way, placed, .. }: &PendingDecision,
     shared: &Shared,
 ) -> bool {
-    placed.placement.audience == Audience::Public
-        && placed.placement.topics.is_empty()
+    let is_routed = match &way.target {
+        Target::Copied(copy) => return copy.shares_files,
+        // It may have followed the event that it answers into a public topic.
+        Target::Routed(_) | Target::Released { .. } => true,
+        _ => placed.placement.topics.is_empty(),
+    };
+    is_routed
+        && placed.placement.audience == Audience::Public
         && shared.routing.is_only_for_replicas(event, way.received_at)
 }
 

@@ -60,6 +60,16 @@ pub(crate) fn add_held(
     Ok(())
 }
 
+/// Whether this note names any file in the topic.
+pub(crate) fn has(
+    connection: &Connection,
+    id: &EventId,
+    topic: &TopicName,
+) -> rusqlite::Result<bool> {
+    let sql = "SELECT 1 FROM file_notes WHERE id = ?1 AND topic = ?2";
+    connection.prepare_cached(sql)?.exists((id.0, topic.as_str()))
+}
+
 pub(crate) fn remove(
     connection: &Connection,
     changed: &ChangeTracker,

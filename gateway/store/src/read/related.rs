@@ -34,7 +34,13 @@ impl Store {
             origin.is_explicit() && (self.has_private_events() || !self.private.is_empty());
         let affects =
             event.identifier().is_some() || matches!(event.kind, kinds::DELETION | kinds::VANISH);
-        if !may_be_private && !affects && !memory.ids.may_contain(prefix(&event.id.0)) {
+        // A relay's copy does not make a private event public, whichever replica has that.
+        let may_be_at_replica = matches!(origin, Origin::Upstream { .. }) && self.is_replica();
+        if !may_be_private
+            && !may_be_at_replica
+            && !affects
+            && !memory.ids.may_contain(prefix(&event.id.0))
+        {
             return Ok(Related::default());
         }
         self.readers.with_own_connection(|connection| {
@@ -43,12 +49,15 @@ impl Store {
             if related.present.is_none() {
                 related.present = stored(&snapshot, memory, &event.id)?;
             }
+            if may_be_at_replica && related.present.is_none() {
+                related.present = private_events::find(&snapshot, &event.id)?;
+            }
             if may_be_private {
                 if related.present.is_none() {
                     related.present = unstored_private(&snapshot, memory, &event.id)?;
                 }
                 add_answered(&snapshot, memory, event, &mut related)?;
-                related.answered.extend(rooms_elsewhere(&snapshot, &self.private, event)?);
+                related.is_for_room = private_events::is_for_room(&snapshot, event)?;
                 related.hinted_topics = hinted_topics(&snapshot, memory, &self.private, event)?;
             }
             Ok(related)
@@ -100,17 +109,6 @@ fn unstored_private(
     Ok(found.filter(|found| matches!(found.audience, Audience::Private | Audience::Isolated)))
 }
 
-/// The rooms that the event is for, and that only other replicas have. A member redirects it to its room instead.
-fn rooms_elsewhere(
-    connection: &Connection,
-    private: &PrivateTopics,
-    event: &Event,
-) -> rusqlite::Result<Vec<Placement>> {
-    let mut rooms = private_events::rooms_of(connection, event)?;
-    rooms.retain(|room| !room.topics.iter().any(|topic| private.is_joined(topic)));
-    Ok(rooms)
-}
-
 /// See [`Related::hinted_topics`]. A client's local copy does not show where an event is from.
 fn hinted_topics(
     connection: &Connection,
@@ -138,6 +136,28 @@ fn hinted_topics(
     Ok(topics)
 }
 
+/// Where the last version of an article or the like is, if it is private, and was removed or is at another replica.
+fn unstored_private_version(
+    connection: &Connection,
+    event: &Event,
+) -> rusqlite::Result<Option<Placement>> {
+    let identifier = match event.identifier() {
+        Some(identifier) if !kinds::is_list_or_profile(event.kind) => identifier,
+        _ => return Ok(None),
+    };
+    let key = removed_private::address_key(&event.pubkey, event.kind, identifier);
+
+    match versions::rows(connection, &event.pubkey, event.kind, identifier)?.first() {
+        None => removed_private::find(connection, &key),
+        // A version that has outlasted a newer, private one does not make the next one public.
+        Some(&row) if versions::is_older(connection, row)? => {
+            removed_private::find(connection, &key)
+        }
+        Some(&row) if audience::of_row(connection, row)?.is_private() => Ok(None),
+        Some(&row) => private_events::find_newer(connection, &key, row),
+    }
+}
+
 /// Fills [`Related::answered`] and [`Related::answers_waiting`].
 fn add_answered(
     connection: &Connection,
@@ -145,20 +165,8 @@ fn add_answered(
     event: &Event,
     Related { answered, answers_waiting, .. }: &mut Related,
 ) -> rusqlite::Result<()> {
-    if let Some(identifier) = event.identifier().filter(|_| !kinds::is_list_or_profile(event.kind))
-    {
-        let rows = versions::rows(connection, &event.pubkey, event.kind, identifier)?;
-        let key = removed_private::address_key(&event.pubkey, event.kind, identifier);
+    answered.extend(unstored_private_version(connection, event)?);
 
-        // A version that has outlasted a newer, private one does not make the next one public.
-        answered.extend(match rows.first() {
-            Some(&row) if !versions::is_older(connection, row)? => {
-                let is_private = audience::of_row(connection, row)?.is_private();
-                private_events::find_newer(connection, &key, row)?.filter(|_| !is_private)
-            }
-            _ => removed_private::find(connection, &key)?,
-        });
-    }
     for reference in references::of(event) {
         let row = super::context::named_rows(connection, memory, &reference)?.first().copied();
         match (row, reference) {

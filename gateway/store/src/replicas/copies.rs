@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{Event, EventId, TopicName, kinds};
 use rusqlite::Connection;
 
 use crate::{
-    accounts, audience, deletion_targets, event_rows, expired_versions, query::topic_number,
+    accounts, audience, deletion_targets, event_rows, expired_versions, files, query::topic_number,
     sending::kept_back, topic_members::is_member,
 };
 
@@ -39,7 +39,7 @@ pub(super) fn read(
         // An unreadable event must not keep the others back.
         let Ok(event) = event_rows::read_event(&snapshot, row) else { continue };
         if is_member(&snapshot, number, event.created_at.cast_signed(), row)? {
-            let copy = of_row(&snapshot, row, &event, private)?;
+            let copy = of_row(&snapshot, topic, row, &event, private)?;
             copies.push((Arc::new(event), copy));
         }
     }
@@ -57,6 +57,7 @@ pub(super) fn read(
 
 fn of_row(
     connection: &Connection,
+    topic: &TopicName,
     row: i64,
     event: &Event,
     private: &PrivateTopics,
@@ -68,6 +69,8 @@ fn of_row(
         vanish: has_vanished(connection, event)?,
         is_kept_back: is_hidden_only_here(connection, row, event)?
             || !kept_back::of_event(connection, event)?.is_empty(),
+        shares_files: placement.audience == Audience::Public
+            && files::notes::has(connection, &event.id, topic)?,
         parties: deletion_targets::unnamed_parties(connection, event, placement.audience)?,
         ..ReplicaCopy::new(placement, origin, private)
     })

@@ -3,15 +3,19 @@
 //!
 //! The decisions hold only digests, so a replica recognizes an id that a client names, but learns none.
 
-use nostr_gateway_pipeline::{Audience, Placement, replicas::DecisionList};
-use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, hex, kinds, room};
+use nostr_gateway_pipeline::{Audience, Placement, StoreError, replicas::DecisionList};
+use nostr_gateway_protocol::{
+    Event, EventId, PublicKey, TopicName, hex, kinds,
+    room::{self, RoomId},
+};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::decisions;
 use crate::{
-    event_rows, memory::topic_versions::ChangeTracker, removed_private::address_key, tables::number,
+    Store, event_rows, memory::topic_versions::ChangeTracker, removed_private::address_key,
+    tables::number,
 };
 
 const LIST: DecisionList = DecisionList::Private;
@@ -28,6 +32,15 @@ struct PrivateEvent {
     /// For an id, its [`author_digest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     author: Option<String>,
+    /// A relay has delivered it since, so answers reveal nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    relayed: bool,
+}
+
+impl PrivateEvent {
+    fn placement(self) -> Placement {
+        Placement { is_from_relay: self.relayed, ..Placement::private(self.topics) }
+    }
 }
 
 fn digest(bytes: &[u8]) -> String {
@@ -40,12 +53,14 @@ fn author_digest(id: &EventId, author: &PublicKey) -> String {
 
 /// Answers follow an address only if it is no list or profile.
 fn address_item(event: &Event) -> Option<String> {
-    let identifier = event.identifier().filter(|_| !kinds::is_list_or_profile(event.kind))?;
-    Some(digest(&address_key(&event.pubkey, event.kind, identifier).0))
+    if kinds::is_list_or_profile(event.kind) {
+        return None;
+    }
+    Some(digest(&address_key(&event.pubkey, event.kind, event.identifier()?).0))
 }
 
-fn room_items(event: &Event) -> impl Iterator<Item = String> {
-    room::ids_in(event).into_iter().map(|id| digest(id.to_string().as_bytes()))
+fn room_item(id: RoomId) -> String {
+    digest(id.to_string().as_bytes())
 }
 
 fn saved(connection: &Connection, item: &str) -> rusqlite::Result<Option<PrivateEvent>> {
@@ -62,11 +77,24 @@ pub(crate) fn update(
     event: &Event,
     placement: &Placement,
 ) -> rusqlite::Result<()> {
-    if placement.audience == Audience::Public || placement.is_from_relay {
-        remove_event(connection, changed, event)
-    } else {
-        add_if_secret(connection, changed, event, placement)
+    let is_public = placement.audience == Audience::Public;
+    if !is_public && !placement.is_from_relay {
+        return add_if_secret(connection, changed, event, placement);
     }
+
+    for item in [digest(&event.id.0)].into_iter().chain(address_item(event)) {
+        let Some(old) = saved(connection, &item)? else { continue };
+        if old.created_at > event.created_at {
+            continue;
+        }
+
+        if is_public {
+            decisions::record(connection, changed, LIST, &item, None)?;
+        } else if !old.relayed {
+            record(connection, changed, &item, &PrivateEvent { relayed: true, ..old })?;
+        }
+    }
+    Ok(())
 }
 
 /// Records an event that is stored or held, if this gateway has replicas, and their clients may not read it.
@@ -89,15 +117,10 @@ pub(crate) fn add_if_secret(
     add(connection, changed, &digest(&event.id.0), &PrivateEvent { author, ..place.clone() })?;
 
     if let Some(item) = address_item(event) {
-        let version = PrivateEvent { created_at: event.created_at, ..place.clone() };
+        let version = PrivateEvent { created_at: event.created_at, ..place };
         add(connection, changed, &item, &version)?;
     }
-
-    // An event is for one room at most, and only a topic has a room.
-    match room_items(event).next() {
-        Some(item) if !topics.is_empty() => add(connection, changed, &item, &place),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 /// Each member stores the event, and only the first has anything to tell.
@@ -111,23 +134,16 @@ fn add(
         let adds_topic = new.topics.iter().any(|topic| !old.topics.contains(topic));
         new.created_at > old.created_at || new.created_at == old.created_at && adds_topic
     });
-    if !is_news {
-        return Ok(());
-    }
-    decisions::record(connection, changed, LIST, item, serde_json::to_string(new).ok().as_deref())
+    if is_news { record(connection, changed, item, new) } else { Ok(()) }
 }
 
-fn remove_event(
+fn record(
     connection: &Connection,
     changed: &ChangeTracker,
-    event: &Event,
+    item: &str,
+    new: &PrivateEvent,
 ) -> rusqlite::Result<()> {
-    for item in [digest(&event.id.0)].into_iter().chain(address_item(event)) {
-        if saved(connection, &item)?.is_some_and(|old| old.created_at <= event.created_at) {
-            decisions::record(connection, changed, LIST, &item, None)?;
-        }
-    }
-    Ok(())
+    decisions::record(connection, changed, LIST, item, serde_json::to_string(new).ok().as_deref())
 }
 
 /// Records the next private events that were removed before there were replicas. Returns the last row that it has read
@@ -153,7 +169,7 @@ pub(super) fn add_removed(
 
 /// Where a replica has the private event with this id or address key.
 pub(crate) fn find(connection: &Connection, key: &EventId) -> rusqlite::Result<Option<Placement>> {
-    Ok(saved(connection, &digest(&key.0))?.map(|found| Placement::private(found.topics)))
+    Ok(saved(connection, &digest(&key.0))?.map(PrivateEvent::placement))
 }
 
 /// Like [`find`] for an address, if the private version is newer than the one in this row.
@@ -164,7 +180,7 @@ pub(crate) fn find_newer(
 ) -> rusqlite::Result<Option<Placement>> {
     let Some(found) = saved(connection, &digest(&key.0))? else { return Ok(None) };
     let is_newer = found.created_at > event_rows::read_event(connection, row)?.created_at;
-    Ok(is_newer.then(|| Placement::private(found.topics)))
+    Ok(is_newer.then(|| found.placement()))
 }
 
 /// Like [`find`], if this key has written the event.
@@ -175,14 +191,37 @@ pub(crate) fn find_of_author(
 ) -> rusqlite::Result<Option<Placement>> {
     let found = saved(connection, &digest(&id.0))?;
     let own = found.filter(|found| found.author == Some(author_digest(id, author)));
-    Ok(own.map(|found| Placement::private(found.topics)))
+    Ok(own.map(PrivateEvent::placement))
 }
 
-/// The topics of the rooms that an event is for, as far as a replica has told.
-pub(crate) fn rooms_of(connection: &Connection, event: &Event) -> rusqlite::Result<Vec<Placement>> {
-    let mut rooms = Vec::new();
-    for item in room_items(event) {
-        rooms.extend(saved(connection, &item)?.map(|found| Placement::private(found.topics)));
+/// Whether the event is for a room that some replica has.
+pub(crate) fn is_for_room(connection: &Connection, event: &Event) -> rusqlite::Result<bool> {
+    for id in room::ids_in(event) {
+        if saved(connection, &room_item(id))?.is_some() {
+            return Ok(true);
+        }
     }
-    Ok(rooms)
+    Ok(false)
+}
+
+impl Store {
+    /// Records the rooms of this gateway that no replica has told of yet.
+    ///
+    /// # Errors
+    /// When the database cannot be read or written.
+    pub async fn record_rooms(&self) -> Result<(), StoreError> {
+        for topic in self.private.names() {
+            let Some(id) = self.private.room(&topic).map(|room| room.id) else { continue };
+            if self.query(move |connection| Ok(saved(connection, &room_item(id))?)).await?.is_some()
+            {
+                continue;
+            }
+
+            let recorded = self.writes.change(move |connection, changed| {
+                add(connection, changed, &room_item(id), &PrivateEvent::default()).map(|()| 1)
+            });
+            recorded.await?;
+        }
+        Ok(())
+    }
 }

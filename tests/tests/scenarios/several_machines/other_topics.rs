@@ -1,4 +1,4 @@
-//! Tests replicas of which only one is a member of another private topic.
+//! Tests replicas of which one or all are members of another private topic.
 
 use nostr_gateway_tests::{Gateway, RawClient, ReferenceRelay, events, poll_until};
 use nostr_sdk::{Event, Keys};
@@ -48,11 +48,8 @@ async fn a_replica_that_is_no_member_publishes_nothing_that_reveals_a_private_ev
     run(&member, &["topic", "create", "replicas", "--private"]).await;
     let outsider = add(&member, replica("outsider").table(&bridge(&relay.url()))).await;
 
-    let shown = member.command(&["topic", "show", "family", "--json"]).await.json();
-    let room = ["h", shown["room"]["id"].as_str().unwrap()];
-    let message = |content| events::event(&author, 9, content, &[&room], now);
     let article = |time| events::event(&author, 30_023, "article", &[&["d", "x"]], time);
-    for event in [&later, &article(now - 10), &message("first message")] {
+    for event in [&later, &article(now - 10)] {
         publish(&member.topic_url("family"), event).await;
     }
     wait_for_decisions(&member, &outsider).await;
@@ -64,12 +61,28 @@ async fn a_replica_that_is_no_member_publishes_nothing_that_reveals_a_private_ev
         answer(&author, "to a later note", &later),
         events::event(&author, 1_111, "comment", &[&["a", &address]], now),
         article(now),
-        message("second message"),
         later.clone(),
     ] {
         publish(&outsider.url(), &event).await;
         assert_eq!(audience(&outsider, &event).await.unwrap(), "private", "{}", event.content);
     }
+
+    let shown = member.command(&["topic", "show", "family", "--json"]).await.json();
+    let room = ["h", shown["room"]["id"].as_str().unwrap()];
+    let message = events::event(&author, 9, "message", &[&room], now);
+    for url in [outsider.url(), outsider.topic_url("town")] {
+        let (is_accepted, why) = RawClient::connect(&url).await.publish(&message).await;
+        assert!(!is_accepted && why.starts_with("restricted: "), "{why}");
+    }
+
+    // Its author's client has sent this note to a relay, too.
+    let (source, copied) = (ReferenceRelay::start(&[]).await, events::note(&author, "copied"));
+    for url in [member.topic_url("family"), source.url()] {
+        publish(&url, &copied).await;
+    }
+    wait_for_decisions(&member, &outsider).await;
+    run(&outsider, &["sync", &source.url(), "--direction", "down", "--topic", "town"]).await;
+    assert_eq!(audience(&outsider, &copied).await.unwrap(), "private");
 
     // The request deletes the note, and only its author reads it.
     publish(&outsider.url(), &request(&earlier)).await;
@@ -112,4 +125,33 @@ async fn what_reveals_nothing_stays_public_at_a_replica_that_is_no_member() {
         publish(&outsider.url(), &event).await;
         assert!(serves(&outsider.url(), None, &event).await, "{}", event.content);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_one_member_makes_public_is_public_at_the_other() {
+    let first = start_first(replica("first")).await;
+    let second = add(&first, replica("second")).await;
+    run(&first, &["topic", "create", "family", "--private"]).await;
+    let invite = first.command(&["topic", "invite", "family"]).await.stdout;
+    run(&second, &["topic", "join", invite.trim()]).await;
+
+    let (author, now) = (Keys::generate(), events::now());
+    let note = events::note(&author, "note");
+    let article = |time| events::event(&author, 30_023, "article", &[&["d", "x"]], time);
+    for event in [&note, &article(now - 10)] {
+        publish(&first.topic_url("family"), event).await;
+        wait_for_audience(&second, event, Some("private")).await;
+    }
+
+    // The public version also enters `family`, which may deliver it first.
+    let published = article(now);
+    publish(&first.topic_url("town"), &published).await;
+    run(&first, &["share", &note.id.to_hex(), "--topic", "town"]).await;
+    for event in [&note, &published] {
+        wait_until_served(&second.topic_url("town"), event, true).await;
+    }
+
+    let reply = answer(&Keys::generate(), "reply", &note);
+    visitor(&second.url(), None).await.publish_accepted(&reply).await;
+    wait_until_served(&first.url(), &reply, true).await;
 }

@@ -37,11 +37,16 @@ pub(crate) fn refusal(topic: Option<&TopicName>, private: &PrivateTopics) -> Opt
     (!is_replica).then(|| Reason::restricted("it is only for the replicas of its relay"))
 }
 
-/// A public copy makes an event public, as a public topic does, and adds its topics. The other replica serves it already.
+/// The other replica serves its copy to all clients already. So the copy widens the event here, as a topic's does.
 fn merged(present: &Placement, wanted: &Placement, is_request: bool) -> Placement {
     let mut merged = present.clone();
-    if wanted.audience == Audience::Public && present.audience != Audience::Parties {
-        merged.audience = Audience::Public;
+    let widens = match wanted.audience {
+        Audience::Public => present.audience != Audience::Parties,
+        Audience::Private => matches!(present.audience, Audience::Private | Audience::Isolated),
+        Audience::Local(_) | Audience::Parties | Audience::Isolated => false,
+    };
+    if widens {
+        merged.audience = wanted.audience;
         extend(&mut merged.topics, wanted.topics.iter().cloned());
     }
 
@@ -63,20 +68,24 @@ mod tests {
     }
 
     #[test]
-    fn only_a_public_copy_widens_an_event() {
+    fn only_a_copy_that_all_clients_read_widens_an_event() {
         use Audience::*;
 
         let (old, in_town) = (placed(Local(LocalReason::Old), &[]), placed(Public, &["town"]));
+        let inside = placed(Private, &["replicas"]);
         for (present, copy, expected) in [
             (&old, &in_town, &in_town),
             (&in_town, &old, &in_town),
-            (&in_town, &placed(Private, &["replicas"]), &in_town),
+            (&in_town, &inside, &in_town),
             (&in_town, &placed(Public, &["cats"]), &placed(Public, &["town", "cats"])),
-            (&placed(Private, &["replicas"]), &in_town, &placed(Public, &["replicas", "town"])),
+            (&inside, &in_town, &placed(Public, &["replicas", "town"])),
             (&placed(Private, &["family"]), &in_town, &placed(Public, &["family", "town"])),
             (&placed(Private, &["family"]), &old, &placed(Private, &["family"])),
             (&placed(Isolated, &[]), &in_town, &in_town),
             (&placed(Isolated, &[]), &placed(Parties, &[]), &placed(Parties, &[])),
+            (&placed(Isolated, &[]), &inside, &inside),
+            (&placed(Private, &["family"]), &inside, &placed(Private, &["family", "replicas"])),
+            (&placed(Parties, &[]), &inside, &placed(Parties, &[])),
             (&placed(Parties, &[]), &in_town, &placed(Parties, &[])),
         ] {
             assert_eq!(&merged(present, copy, true), expected, "{present:?} + {copy:?}");

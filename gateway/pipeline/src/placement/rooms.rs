@@ -67,7 +67,8 @@ impl Placing<'_> {
     pub(super) fn check_room_elsewhere(&self, wanted: &Placement) -> Result<(), Reason> {
         let Self { event, way, related, routing, .. } = self;
         let is_elsewhere = related.is_for_room && !routing.private.may_be_for_any_room(event);
-        let is_confidential = wanted.audience.is_private() || routing.is_personal(event);
+        let audience = routing.private.audience_for_clients(wanted);
+        let is_confidential = audience.is_private() || routing.is_personal(event);
         if is_elsewhere && !is_confidential && !matches!(way.target, Target::Shared(_)) {
             return Err(Reason::restricted(NOT_A_WRITER));
         }

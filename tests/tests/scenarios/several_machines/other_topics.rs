@@ -70,7 +70,7 @@ async fn a_replica_that_is_no_member_publishes_nothing_that_reveals_a_private_ev
     let shown = member.command(&["topic", "show", "family", "--json"]).await.json();
     let room = ["h", shown["room"]["id"].as_str().unwrap()];
     let message = events::event(&author, 9, "message", &[&room], now);
-    for url in [outsider.url(), outsider.topic_url("town")] {
+    for url in [outsider.url(), outsider.topic_url("town"), outsider.topic_url("replicas")] {
         let (is_accepted, why) = RawClient::connect(&url).await.publish(&message).await;
         assert!(!is_accepted && why.starts_with("restricted: "), "{why}");
     }

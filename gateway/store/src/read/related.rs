@@ -34,8 +34,9 @@ impl Store {
             origin.is_explicit() && (self.has_private_events() || !self.private.is_empty());
         let affects =
             event.identifier().is_some() || matches!(event.kind, kinds::DELETION | kinds::VANISH);
-        // A relay's copy does not make a private event public, whichever replica has that.
-        let may_be_at_replica = matches!(origin, Origin::Upstream { .. }) && self.is_replica();
+        // A copy from a client or a relay does not make a private event public, whichever replica has that.
+        let is_from_relay = matches!(origin, Origin::Upstream { .. });
+        let may_be_at_replica = (origin.is_explicit() || is_from_relay) && self.is_replica();
         if !may_be_private
             && !may_be_at_replica
             && !affects
@@ -49,9 +50,6 @@ impl Store {
             if related.present.is_none() {
                 related.present = stored(&snapshot, memory, &event.id)?;
             }
-            if may_be_at_replica && related.present.is_none() {
-                related.present = private_events::find(&snapshot, &event.id)?;
-            }
             if may_be_private {
                 if related.present.is_none() {
                     related.present = unstored_private(&snapshot, memory, &event.id)?;
@@ -59,6 +57,18 @@ impl Store {
                 add_answered(&snapshot, memory, event, &mut related)?;
                 related.is_for_room = private_events::is_for_room(&snapshot, event)?;
                 related.hinted_topics = hinted_topics(&snapshot, memory, &self.private, event)?;
+            }
+
+            // A local event may have been sent to a private topic at another replica while it has waited here.
+            let is_undecided = match &related.present {
+                Some(present) => matches!(present.audience, Audience::Local(_)),
+                None => true,
+            };
+            if may_be_at_replica
+                && is_undecided
+                && let Some(private) = private_events::find(&snapshot, &event.id)?
+            {
+                related.present = Some(private);
             }
             Ok(related)
         })

@@ -1,6 +1,7 @@
 //! Tests of what one replica's decisions do at another.
 
 use nostr_gateway_pipeline::{
+    LocalReason,
     budget::{Account, Pool},
     replicas::{
         DecisionList::{BannedKeys, Deleted, Private, Withdrawn},
@@ -24,10 +25,10 @@ async fn obey(store: &Arc<Store>, other: &Store) {
 }
 
 /// Writes an event that counts for a budget. The tombstones of such events are removed with their request.
-async fn write_as_visitor(store: &Arc<Store>, event: &VerifiedEvent) {
+async fn write_for(store: &Arc<Store>, event: &VerifiedEvent, audience: Audience) {
     let (done, outcome) = oneshot::channel();
     let done = Box::new(move |result: Result<WriteOutcome, StoreError>| drop(done.send(result)));
-    let placement = Placement::new(Audience::Public, Vec::new());
+    let placement = Placement::new(audience, Vec::new());
     let write = Write {
         account: Some(Account { pool: Pool::Remote, topic: None, peer: None, key: 0 }),
         vanish: event.kind == kinds::VANISH,
@@ -50,8 +51,8 @@ async fn a_deleted_event_that_is_published_again_is_fetched_again() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let (first, second) = (open_replica(&dirs[0]).await, open_replica(&dirs[1]).await);
         for store in [&first, &second] {
-            write_as_visitor(store, &note).await;
-            write_as_visitor(store, &request).await;
+            write_for(store, &note, Audience::Public).await;
+            write_for(store, &request, Audience::Public).await;
 
             // A third replica has offered the note once more.
             write(store, &note, &["replicas"]).await;
@@ -87,4 +88,21 @@ async fn each_group_of_decisions_keeps_its_newest() {
 
     let kept = store.decisions_after(0).await.unwrap().decisions;
     assert_eq!(Vec::from_iter(kept.iter().map(|one| &one.item)), ["0", "3", "4", "5"]);
+}
+
+#[tokio::test]
+async fn a_local_copy_counts_as_private_once_another_replica_has_told_so() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (member, outsider) = (open_replica(&dirs[0]).await, open_replica(&dirs[1]).await);
+
+    for reason in [LocalReason::Held, LocalReason::Waiting, LocalReason::Old] {
+        let note = Author::new(1).verified(10, 1, &[], &format!("{reason:?}"));
+        write_for(&outsider, &note, Audience::Local(reason)).await;
+        write_as(&member, &note, &["family"], true).await;
+
+        let present = async || related(&outsider, &note).await.present.unwrap().audience;
+        assert_eq!(present().await, Audience::Local(reason));
+        obey(&outsider, &member).await;
+        assert_eq!(present().await, Audience::Private, "{reason:?}");
+    }
 }

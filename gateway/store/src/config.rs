@@ -21,7 +21,7 @@ section! {
         /// Maximum size of the database with the search index, in bytes; 0 is unlimited. Strangers' events
         /// are removed first, then those of known authors, then those of streams, then the others; events of owners
         /// never. Within each class, hidden events go first, and then the oldest.
-        /// The kinds that `[[retention]]` spares by default are removed last. A limit below 280 kB has no effect.
+        /// The kinds that `[[retention]]` spares by default are removed last. A limit below 300 kB has no effect.
         max_bytes: u64 = 0, Amount(Unit::Bytes, 0, MAX_BYTES);
         /// Write all pages of a commit to SQLite's write-ahead log at once, which is faster. With `false`,
         /// SQLite writes each page separately.
@@ -36,7 +36,7 @@ section! {
 }
 
 /// The size of an empty database with its search index, rounded up.
-pub const EMPTY_DATABASE_BYTES: u64 = 280_000;
+pub const EMPTY_DATABASE_BYTES: u64 = 300_000;
 
 impl StorageConfig {
     /// The limit in effect. One that no database can meet has probably lost its unit, and would remove everything.

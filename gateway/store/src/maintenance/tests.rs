@@ -97,6 +97,20 @@ impl Bench {
     fn rows(&self, table: &str) -> i64 {
         count_rows(self.dir.path(), table)
     }
+
+    fn sql(&self) -> &Connection {
+        &self.maintenance.as_ref().unwrap().database
+    }
+
+    /// The used bytes of both databases, once all events are indexed.
+    async fn indexed_size(&self) -> u64 {
+        let (head, started_at) = (*self.store.head().borrow(), Instant::now());
+        while self.store.indexed() < Some(head) {
+            assert!(started_at.elapsed() < Duration::from_secs(120), "the index lags");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        vacuum::file_size(self.sql()).unwrap().used() + size::search_bytes(self.dir.path())
+    }
 }
 
 fn count_rows(data_dir: &Path, table: &str) -> i64 {
@@ -254,7 +268,7 @@ async fn the_database_stays_below_its_maximum_size() {
     let held = bench.held().await;
     assert!((500..3_000).contains(&held.len()), "{}", held.len());
     assert_eq!(held[0].created_at, 1_700_009_499, "the newest events remain");
-    let used = vacuum::file_size(&bench.maintenance.as_ref().unwrap().database).unwrap().used();
+    let used = vacuum::file_size(bench.sql()).unwrap().used();
     assert!(used <= max, "{used}");
     bench.store.close().await;
 }
@@ -300,7 +314,7 @@ async fn the_size_limit_covers_every_kind_and_deletions_stay_in_effect() {
         };
         bench.write((0..600).map(list).collect()).await;
         bench.round().await;
-        let size = vacuum::file_size(&bench.maintenance.as_ref().unwrap().database).unwrap();
+        let size = vacuum::file_size(bench.sql()).unwrap();
         assert!(size.used() <= max, "{} in block {block}", size.used());
     }
     assert_eq!(bench.rows("deleted_ids"), 0);
@@ -331,8 +345,7 @@ async fn the_file_shrinks_while_in_use() {
         author.verified(1_700_000_000 + n, 1, &[], &format!("{n} {}", "long ".repeat(400)))
     };
     bench.write((0..2_000).map(note).collect()).await;
-    let size =
-        |bench: &Bench| vacuum::file_size(&bench.maintenance.as_ref().unwrap().database).unwrap();
+    let size = |bench: &Bench| vacuum::file_size(bench.sql()).unwrap();
     let full = size(&bench);
     // Below the minimum of free bytes, the file keeps its size.
     bench.round().await;

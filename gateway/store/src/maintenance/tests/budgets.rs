@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::*;
-use crate::{maintenance::size::search_bytes, memory::topic_versions::ChangeTracker};
+use crate::memory::topic_versions::ChangeTracker;
 
 const OWNER: u64 = 0;
 const HOUR: u64 = 3_600;
@@ -160,10 +160,6 @@ impl Bench {
         self.maintain(Maintenance::update_classes).await;
     }
 
-    fn sql(&self) -> &Connection {
-        &self.maintenance.as_ref().unwrap().database
-    }
-
     /// The positions of the events that are not stored.
     fn lost(&self, events: &[VerifiedEvent]) -> Vec<usize> {
         let mut select = self.sql().prepare("SELECT id FROM events").unwrap();
@@ -191,16 +187,6 @@ impl Bench {
     fn evicted_by_budget(&self) -> u64 {
         let metrics = &self.maintenance.as_ref().unwrap().metrics;
         metrics.evicted.get_or_create(&CauseLabels { cause: "budget" }).get()
-    }
-
-    /// The used bytes of both databases, once all events are indexed.
-    async fn indexed_size(&self) -> u64 {
-        let (head, started_at) = (*self.store.head().borrow(), Instant::now());
-        while self.store.indexed() < Some(head) {
-            assert!(started_at.elapsed() < Duration::from_secs(120), "the index lags");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        vacuum::file_size(self.sql()).unwrap().used() + search_bytes(self.dir.path())
     }
 }
 

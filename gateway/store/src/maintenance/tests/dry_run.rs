@@ -135,9 +135,12 @@ async fn the_estimate_for_the_size_limit_is_close_for_similar_events() {
 #[tokio::test]
 async fn the_lowest_size_limit_is_just_above_an_empty_database() {
     let bench = Bench::new(StorageConfig::default(), &[]).await;
-    let data_dir = &bench.store.data_dir;
-    let database = crate::open::reader(&data_dir.join("gateway.db")).unwrap();
-    let used = vacuum::file_size(&database).unwrap().used() + size::search_bytes(data_dir);
+
+    // A thread creates the index after the start, and has done so once it has read an event. A reaction has no
+    // words to index, and fits into the pages of the empty tables.
+    bench.write(vec![hours_old(1, 7, 0)]).await;
+    let used = bench.indexed_size().await;
+
     assert!((used..used * 5 / 4).contains(&crate::config::EMPTY_DATABASE_BYTES), "{used}");
     bench.store.close().await;
 }

@@ -68,10 +68,22 @@ async fn actual_topics(gateway: &Gateway, event: &Event) -> BTreeSet<String> {
     topics
 }
 
+/// Whether a gateway's message is the reason that the test has given. The clock of the test stands still, so a
+/// countdown may be lower at the gateway, by the seconds that have passed there.
+fn is_same_reason(message: &str, reason: &str, passed_s: u64) -> bool {
+    let Some((cause, countdown)) = reason.split_once("; try again in ") else {
+        return message == reason;
+    };
+
+    let wait_s: u64 = countdown.strip_suffix(" s").unwrap().parse().unwrap();
+    let mut possible = wait_s.saturating_sub(passed_s)..=wait_s;
+    possible.any(|left_s| message == format!("{cause}; try again in {left_s} s"))
+}
+
 /// Publishes the events in `cats`. Checks that the test has the `expected` verdicts, and that the gateway agrees.
 async fn compare(builder: GatewayBuilder, plugin: &str, cases: &[(Event, &str)]) {
-    let line =
-        |event| json!({ "event": events::value(event), "topics": ["cats"], "at": events::now() });
+    let at = events::now();
+    let line = |event| json!({ "event": events::value(event), "topics": ["cats"], "at": at });
     let rows =
         test(&builder, plugin, &Vec::from_iter(cases.iter().map(|(event, _)| line(event)))).await;
 
@@ -79,6 +91,7 @@ async fn compare(builder: GatewayBuilder, plugin: &str, cases: &[(Event, &str)])
     // The authors of a program on this machine would be no strangers.
     let mut client =
         RawClient::connect_from_page(&gateway.topic_url("cats"), "https://client.example").await;
+    let started_at = events::now();
     for ((event, expected), row) in cases.iter().zip(&rows) {
         let verdicts = verdicts(row);
         let names = Vec::from_iter(verdicts.iter().map(|(name, _)| *name));
@@ -88,7 +101,8 @@ async fn compare(builder: GatewayBuilder, plugin: &str, cases: &[(Event, &str)])
         let is_held = message.starts_with("blocked: held for a check");
         match verdicts[0] {
             ("reject", reason) => {
-                assert!(!is_accepted && (is_held || message == reason), "{row} {message}")
+                let agrees = is_same_reason(&message, reason, events::now() - started_at);
+                assert!(!is_accepted && (is_held || agrees), "{row} {message}")
             }
             ("hold" | "released", _) => assert!(is_held, "{row} {message}"),
             _ => assert!(is_accepted, "{row} {message}"),

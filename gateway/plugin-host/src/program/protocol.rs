@@ -2,6 +2,7 @@
 
 use nostr_gateway_pipeline::{Context, Origin};
 use nostr_gateway_protocol::{Event, EventId};
+use nostr_gateway_sys::terminal;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -32,8 +33,10 @@ pub fn request(event: &Event, context: &Context<'_>) -> Vec<u8> {
     // Texts and numbers always have a JSON form.
     let about = serde_json::to_string(&about).unwrap_or_default();
     let about = about.trim_start_matches('{');
-    // Canonical JSON has no line breaks.
-    format!("{{\"type\":\"new\",\"event\":{},{about}\n", event.json()).into_bytes()
+    let line = format!("{{\"type\":\"new\",\"event\":{},{about}\n", event.json());
+
+    // Canonical JSON leaves Unicode's line breaks as they are, but Node's `readline` splits at them.
+    terminal::escape(&line).into_owned().into_bytes()
 }
 
 /// Returns where an event came from in strfry's terms, and the key with which its sender has authenticated.
@@ -116,6 +119,25 @@ mod tests {
         assert_eq!(value["event"]["content"], "line\u{2028} \"one\"\ntwo");
         assert_eq!(value["event"]["id"], event.id.to_string());
         value
+    }
+
+    #[test]
+    fn no_kind_of_line_break_splits_a_request() {
+        let context = Context {
+            direction: Direction::In,
+            origin: &Origin::Import,
+            topics: &[],
+            received_at: 1,
+        };
+        for line_break in "\n\u{b}\u{c}\r\u{1c}\u{85}\u{2028}\u{2029}".chars() {
+            let text = format!("a\\{line_break}b");
+            let event = Author::new(1).sign(1, 1, &[&["t", &text]], &text);
+
+            let line = String::from_utf8(request(&event, &context)).unwrap();
+            assert!(!line.trim_suffix('\n').contains(line_break), "{line_break:?}");
+            let value: Value = serde_json::from_str(&line).unwrap();
+            assert_eq!(value["event"], serde_json::from_str::<Value>(event.json()).unwrap());
+        }
     }
 
     #[test]

@@ -18,8 +18,10 @@ from quick_rules import EXTRA_RULES, RULES, Rule
 ROOT = Path(__file__).resolve().parents[1]
 SCENARIOS = ROOT / "tests/tests/scenarios"
 FAULTS = ROOT / "tests/tests/faults"
-STEPS = """format links build scripts plugins lint rustdoc package compose guides tests authoring templates clients history
-    system""".split()
+STEPS = [
+    "format", "links", "build", "scripts", "plugins", "lint", "rustdoc", "package", "compose", "guides", "tests",
+    "authoring", "templates", "clients", "history", "system",
+]
 
 
 class Package(NamedTuple):

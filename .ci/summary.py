@@ -3,7 +3,7 @@
 import re
 import sys
 from pathlib import Path
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 SLOWEST_TESTS = 20
 LINES_OF_A_FAILURE = 40
@@ -22,7 +22,7 @@ class Timed(NamedTuple):
     passed: bool
     seconds: float
     # Tests that share a process have none.
-    processor_seconds: Optional[float]
+    processor_seconds: float | None
 
 
 def read(path: Path) -> str:

@@ -1,5 +1,8 @@
 """The Python package of nostr-sdk: what its client does with the gateway."""
 
+# The checks read the text of whatever the library raises.
+# ruff: noqa: BLE001
+
 import asyncio
 import sys
 import tempfile
@@ -117,7 +120,7 @@ class Inbox:
             waiting = self.came.wait_for(lambda: wanted in self.all)
             try:
                 await asyncio.wait_for(waiting, TIMEOUT.total_seconds())
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 raise AssertionError(f"{wanted} did not come; got {self.all}") from None
 
     async def event(self, one):

@@ -4,7 +4,7 @@ import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 
 class Line(NamedTuple):
@@ -12,7 +12,7 @@ class Line(NamedTuple):
     # In a block, without the indentation of its fence.
     text: str
     # Set in a block and on its opening fence.
-    language: Optional[str] = None
+    language: str | None = None
     is_fence: bool = False
 
 

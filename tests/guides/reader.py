@@ -4,7 +4,7 @@ import json
 import os
 import sys
 import time
-from typing import Any, Optional
+from typing import Any
 
 import client
 
@@ -18,12 +18,12 @@ KEY = KEYS[os.environ.get("AS", "example")]
 RECEIVE_TIMEOUT = 60
 
 
-def request(url: str, message: list[object]) -> tuple[list[str], Optional[str]]:
+def request(url: str, message: list[object]) -> tuple[list[str], str | None]:
     """Sends an EVENT or a REQ. Returns the contents of the events in the reply, and the reason of a refusal."""
     relay = client.connect(url)
     challenge, contents = "", []
 
-    def exchange(message: list[object]) -> Optional[str]:
+    def exchange(message: list[object]) -> str | None:
         nonlocal challenge
         relay.send(json.dumps(message))
         while True:
@@ -45,7 +45,7 @@ def request(url: str, message: list[object]) -> tuple[list[str], Optional[str]]:
     return contents, refusal
 
 
-def publish(url: str, text: str, kind: str = "1", tags: str = "[]") -> Optional[str]:
+def publish(url: str, text: str, kind: str = "1", tags: str = "[]") -> str | None:
     event = client.note(text, int(kind), json.loads(tags), KEY)
     if (refusal := request(url, ["EVENT", event])[1]) is not None:
         return f"{url} refused the event: {refusal}"
@@ -53,19 +53,19 @@ def publish(url: str, text: str, kind: str = "1", tags: str = "[]") -> Optional[
     return None
 
 
-def why_absent(url: str, text: str) -> Optional[str]:
+def why_absent(url: str, text: str) -> str | None:
     contents, refusal = request(url, ["REQ", "guide", {}])
     return None if any(text in content for content in contents) else refusal or "no event has this text"
 
 
-def received(url: str, text: str) -> Optional[str]:
+def received(url: str, text: str) -> str | None:
     deadline = time.monotonic() + RECEIVE_TIMEOUT
     while (reason := why_absent(url, text)) and time.monotonic() < deadline:
         time.sleep(0.5)
     return reason and f"{url} does not serve {text!r}: {reason}"
 
 
-def absent(url: str, text: str) -> Optional[str]:
+def absent(url: str, text: str) -> str | None:
     return None if why_absent(url, text) else f"{url} serves {text!r}"
 
 

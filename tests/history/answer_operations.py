@@ -1,7 +1,6 @@
 """Operations that could make something private public: answers, `share`, relay lists and a second private topic."""
 
 from random import Random
-from typing import Optional
 
 from faulty_relay import UNLISTED_URL
 from gateways import Gateway, wait_until
@@ -70,7 +69,7 @@ def private_reply(world: World, at: Gateway, dice: Random) -> bool:
     return event.acknowledged
 
 
-def sender_or(world: World, at: Gateway, dice: Random) -> Optional[Gateway]:
+def sender_or(world: World, at: Gateway, dice: Random) -> Gateway | None:
     """Prefers the gateway with the outbox. Returns none that lacks the private topic, or refuses its owner."""
     at = world.sender if dice.random() > 0.5 else at
     return at if at.state == "up" and PRIVATE_TOPIC in at.joined and at.rules.policy != "fail" else None

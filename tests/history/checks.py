@@ -1,6 +1,6 @@
 """The guarantees. To add one, write a function that yields a case for each subject, and list it at the end."""
 
-from typing import Iterator
+from collections.abc import Iterator
 
 from gateways import Gateway
 from losses import must_keep
@@ -82,9 +82,9 @@ def lost_file(now: Snapshot) -> Iterator[Case]:
     """While its note exists, a file stays where it was acknowledged, unless the operator has removed the note there."""
     for digest, at in now.world.keepers.items():
         note = now.world.files[digest]
-        if at in now.world.gateways and note.acknowledged and note in now.current:
-            if note.id not in at.refused and any(note in stored for stored in now.stored.values()):
-                yield Case(at.has_file(digest) or now.may_lack(at, note), f"{at} has lost the file of {note}", note, [at])
+        is_due = at in now.world.gateways and note.acknowledged and note in now.current
+        if is_due and note.id not in at.refused and any(note in stored for stored in now.stored.values()):
+            yield Case(at.has_file(digest) or now.may_lack(at, note), f"{at} has lost the file of {note}", note, [at])
 
 
 def hidden_file(now: Snapshot) -> Iterator[Case]:

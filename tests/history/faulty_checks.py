@@ -1,6 +1,6 @@
 """The guarantees for the faulty relay: its faults delay events but lose none, and it gets nothing local or hidden."""
 
-from typing import Iterator
+from collections.abc import Iterator
 
 from losses import acknowledged
 from model import FAULTY_HASHTAG, FAULTY_RELAY, NOTE, Event, Loss, profiles

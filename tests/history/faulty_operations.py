@@ -1,8 +1,8 @@
 """Operations around the faulty relay. It is the write relay of one gateway's owner, and that gateway bridges it."""
 
 import json
+from collections.abc import Iterable
 from random import Random
-from typing import Iterable, Optional
 
 from faulty_relay import URL, Fault
 from gateways import Gateway, Key
@@ -39,7 +39,7 @@ def begin(world: World) -> None:
 # Faults
 
 
-def set_fault(world: World, fault: Optional[Fault]) -> bool:
+def set_fault(world: World, fault: Fault | None) -> bool:
     is_change = world.faulty.fault is not fault
     if is_change:
         world.faulty.fault = fault
@@ -84,7 +84,7 @@ def write_outside(world: World, author: str, kind: int, tags: Iterable = (), age
     return event
 
 
-def write_as_new_user(world: World, tags: Iterable, parent: Optional[Event] = None, age: int = 0) -> list[Event]:
+def write_as_new_user(world: World, tags: Iterable, parent: Event | None = None, age: int = 0) -> list[Event]:
     """Returns a profile and a note. The profile is old, so that only a request for context finds it."""
     author = f"user{len(world.keys)}"
     world.keys[author] = Key(f"{world.seed}/{author}")

@@ -7,7 +7,7 @@ from enum import Enum
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import RLock, Thread
-from typing import Any, Optional
+from typing import Any
 
 from model import DELETION, FOLLOWS, PROFILES
 from websocket_server import Connection
@@ -75,7 +75,7 @@ class FaultyRelay(ThreadingHTTPServer):
     def __init__(self, log: Path, port: int = PORT):
         super().__init__(("127.0.0.1", port), Handler)
         self.log, self.lock = log, RLock()
-        self.fault: Optional[Fault] = None
+        self.fault: Fault | None = None
         # The ids of the events that it refuses for good.
         self.rejected: set[str] = set()
         self.hits: Counter[tuple[Fault, str]] = Counter()
@@ -127,7 +127,7 @@ class FaultyRelay(ThreadingHTTPServer):
         else:
             connection.send("NOTICE", "invalid: unknown message type")
 
-    def answer_event(self, connection: Connection, event: Signed, fault: Optional[Fault]) -> None:
+    def answer_event(self, connection: Connection, event: Signed, fault: Fault | None) -> None:
         if fault is Fault.STALL:
             self.hits[fault, "EVENT"] += 1
         elif fault is Fault.REFUSE:
@@ -139,7 +139,7 @@ class FaultyRelay(ThreadingHTTPServer):
             connection.send("OK", event["id"], True, "duplicate:" if event["id"] in self.events else "")
             self.store(event)
 
-    def answer_request(self, connection: Connection, name: str, filters: list[Filter], fault: Optional[Fault]) -> None:
+    def answer_request(self, connection: Connection, name: str, filters: list[Filter], fault: Fault | None) -> None:
         self.subscriptions[connection, name] = filters
         if fault is Fault.STALL:
             self.hits[fault, "REQ"] += 1

@@ -2,7 +2,6 @@
 
 import json
 from random import Random
-from typing import Optional
 
 from gateways import Gateway
 from model import DELETION, NOTE, PRIVATE_TOPIC, Event, may_be_gone
@@ -10,7 +9,7 @@ from operations import operation
 from world import OTHERS_FILES, World
 
 
-def post(world: World, at: Gateway) -> Optional[Event]:
+def post(world: World, at: Gateway) -> Event | None:
     """Publishes the owner's notes until one has a file. Returns it, unless the gateway refuses it."""
     if PRIVATE_TOPIC not in at.joined or at.owner in at.rules.banned:
         return None

@@ -10,10 +10,11 @@ import sqlite3
 import subprocess
 import time
 from base64 import b64encode
+from collections.abc import Callable
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any, Callable, Optional
+from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 import client
@@ -188,21 +189,21 @@ class Gateway:
     def assert_alive(self) -> None:
         assert self.process.poll() is None, f"{self} has ended:\n{self.log.read_text()[-2000:]}"
 
-    def attempt(self, *args: object, data: Optional[Path] = None) -> subprocess.CompletedProcess[str]:
+    def attempt(self, *args: object, data: Path | None = None) -> subprocess.CompletedProcess[str]:
         if self.state != "down":
             self.assert_alive()
         command = [self.binary, f"--data-dir={data or self.data}", *map(str, args)]
         return subprocess.run(
-            command, env=self.environment(), input="", capture_output=True, text=True, timeout=TIMEOUT
+            command, env=self.environment(), input="", capture_output=True, text=True, timeout=TIMEOUT, check=False
         )
 
-    def run(self, *args: object, data: Optional[Path] = None, tolerate: Optional[str] = None) -> str:
+    def run(self, *args: object, data: Path | None = None, tolerate: str | None = None) -> str:
         """Runs a command that must succeed, unless its error contains `tolerate`."""
         done = self.attempt(*args, data=data)
         assert done.returncode == 0 or (tolerate and tolerate in done.stderr), f"{self}: {args}: {done.stderr}"
         return done.stdout
 
-    def export(self, *args: str, data: Optional[Path] = None) -> dict[str, Any]:
+    def export(self, *args: str, data: Path | None = None) -> dict[str, Any]:
         """Returns the stored events by id. Unlike a client's request, this causes no lookup."""
         lines = self.run("export", *args, data=data, tolerate="no stored event was ever in the topic").splitlines()
         return {event["id"]: event for event in map(json.loads, lines)}
@@ -231,7 +232,7 @@ class Gateway:
         lines = self.admin_page("/metrics").splitlines()
         return [line for line in lines if line.startswith("nostr_gateway_lies_total") and float(line.split()[-1])]
 
-    def http(self, method: str, path: str, body: Optional[bytes] = None, **headers: str) -> tuple[int, bytes]:
+    def http(self, method: str, path: str, body: bytes | None = None, **headers: str) -> tuple[int, bytes]:
         with closing(HTTPConnection("127.0.0.1", self.port, TIMEOUT)) as connection:
             connection.request(method, path, body, headers)
             reply = connection.getresponse()
@@ -255,10 +256,10 @@ class Gateway:
     def serves_file(self, digest: str) -> bool:
         return hashlib.sha256(self.http("GET", f"/{digest}")[1]).hexdigest() == digest
 
-    def url(self, topic: Optional[str]) -> str:
+    def url(self, topic: str | None) -> str:
         return f"ws://127.0.0.1:{self.port}/" + (f"topic/{topic}" if topic else "")
 
-    def publish(self, signed: dict[str, Any], topic: Optional[str], login: Optional[Key]) -> tuple[bool, str]:
+    def publish(self, signed: dict[str, Any], topic: str | None, login: Key | None) -> tuple[bool, str]:
         with closing(client.connect(self.url(topic))) as relay:
             assert not login or self.authenticate(relay, self.url(topic), login), f"{self} refused a client's AUTH"
             _, _, accepted, remark = exchange(relay, ["EVENT", signed], "OK")
@@ -277,7 +278,7 @@ class Gateway:
             self.authenticate(relay, url, login)
             return exchange(relay, ["EVENT", signed], "OK")[2], served(relay, {"limit": 5000})
 
-    def phone_url(self, topic: Optional[str]) -> str:
+    def phone_url(self, topic: str | None) -> str:
         return f"ws://127.0.0.1:{self.phone_port}/" + (f"topic/{topic}" if topic else "")
 
     def request(self, relay: websocket.WebSocket, filter: object) -> set[str]:
@@ -290,7 +291,7 @@ class Gateway:
                 ids.add(reply[2]["id"])
         return ids
 
-    def visit(self, port: int, host: str, origin: Optional[str], filter: object) -> set[str]:
+    def visit(self, port: int, host: str, origin: str | None, filter: object) -> set[str]:
         """Reads like a client behind a plain tunnel, which connects from loopback and adds no header."""
         with closing(client.connect(f"ws://127.0.0.1:{port}", host, origin)) as relay:
             return self.request(relay, filter)

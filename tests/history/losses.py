@@ -1,7 +1,7 @@
 """Tracks which acknowledged events their gateway must keep, and why it may lose the others."""
 
 from collections import Counter
-from typing import Container, Iterable, Optional
+from collections.abc import Container, Iterable
 
 from gateways import Gateway
 from model import ANSWERS, REMOVED_MEMBER, Event, Loss, may_be_gone
@@ -12,7 +12,7 @@ def may_evict(at: Gateway, event: Event) -> bool:
     return event.kind in at.evicted_kinds and event.author != at.owner
 
 
-def exemption(at: Gateway, event: Event) -> Optional[Loss]:
+def exemption(at: Gateway, event: Event) -> Loss | None:
     return at.dropped.get(event.id, Loss.RETENTION if may_evict(at, event) else None)
 
 

@@ -1,9 +1,9 @@
 """Operations in which members of the private topic reach each other only by mail."""
 
 import json
+from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random
-from typing import Iterator
 
 from faulty_relay import MAIL_URL
 from gateways import Gateway, happens_within

@@ -2,10 +2,10 @@
 
 import shutil
 import signal
+from collections.abc import Iterator
 from contextlib import contextmanager
 from copy import deepcopy
 from random import Random
-from typing import Iterator
 
 import losses
 import rights

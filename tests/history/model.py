@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, Optional
+from typing import Any
 
 PROFILE, NOTE, FOLLOWS, DELETION, VANISH, ARTICLE = 0, 1, 3, 5, 62, 30023
 REACTION, CHAT, COMMENT, RELAY_LIST, DRAFT = 7, 9, 1111, 10002, 31234
@@ -43,7 +43,7 @@ class Event:
         self.known_targets: set[Event] = set()
         # The topics that an answer or a profile on `/` may enter as context.
         self.inherited_topics: set[str] = set()
-        self.parent: Optional[Event] = None
+        self.parent: Event | None = None
         self.selected = origin == RELAY and HASHTAG in self.tags("t")
 
     def tags(self, name: str) -> list[str]:
@@ -152,7 +152,7 @@ class Rules:
     banned: set[str] = field(default_factory=set)
     deleted: set[str] = field(default_factory=set)
     hidden: set[str] = field(default_factory=set)
-    policy: Optional[str] = None
+    policy: str | None = None
     web_of_trust: bool = False
 
     def __str__(self) -> str:

@@ -10,10 +10,10 @@ import shutil
 import signal
 import sys
 import time
+from collections.abc import Callable, Iterable
 from copy import deepcopy
 from pathlib import Path
 from random import Random
-from typing import Callable, Iterable, Optional
 
 import losses
 import rights
@@ -141,7 +141,7 @@ def any_author(at: Gateway, dice: Random) -> str:
     return dice.choice([at.owner, dice.choice(GUESTS)])
 
 
-def any_event(world: World, dice: Random, fits: Callable[[Event], object] = lambda _: True) -> Optional[Event]:
+def any_event(world: World, dice: Random, fits: Callable[[Event], object] = lambda _: True) -> Event | None:
     """Chooses a post or a profile; often the latest, which may still be in flight."""
     events = [e for e in world.events if e.kind in (*ANSWERS, ARTICLE, PROFILE) and e.is_eligible and fits(e)]
     return dice.choice(events[-1:] if dice.random() < 0.25 else events) if events else None
@@ -186,7 +186,7 @@ def answer(world: World, at: Gateway, dice: Random) -> bool:
     return False
 
 
-def publish_answer(world: World, at: Gateway, author: str, kind: int, topic: Optional[str], parent: Event) -> Event:
+def publish_answer(world: World, at: Gateway, author: str, kind: int, topic: str | None, parent: Event) -> Event:
     before = {name: at.export("--topic", name) for name in at.joined & PUBLIC_TOPICS}
     # Only its audience keeps a private answer from the relay.
     tags = [["e", parent.id], *([["t", HASHTAG]] if topic == PRIVATE_TOPIC else [])]
@@ -452,7 +452,7 @@ def operator_delete(world: World, at: Gateway, dice: Random) -> bool:
     return False
 
 
-def set_policy(at: Gateway, mode: Optional[str]) -> None:
+def set_policy(at: Gateway, mode: str | None) -> None:
     """Changes what policy.py does, without a change that the gateway could notice."""
     at.rules.policy = mode
     (at.home / "mode.new").write_text(mode or "accept")

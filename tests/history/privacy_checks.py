@@ -1,7 +1,7 @@
 """The guarantees that relays learn nothing private, and that a removal or a wait outlives each restore."""
 
 import json
-from typing import Iterator
+from collections.abc import Iterator
 
 from model import NOTE, RELAY_LIST, SECOND_TOPIC, Role
 from snapshot import Case, Snapshot

@@ -1,6 +1,6 @@
 """An acknowledged event is where it should be, or the gateway names why not. After healing, it names nothing."""
 
-from typing import Iterator
+from collections.abc import Iterator
 
 from faulty_operations import STREAM
 from faulty_relay import REJECTION, URL

@@ -2,8 +2,8 @@
 
 import json
 import time
+from collections.abc import Iterable
 from random import Random
-from typing import Iterable
 
 from faulty_relay import URL
 from gateways import Gateway

@@ -1,7 +1,7 @@
 """What a gateway has said about its problems and waiting events, beside what was true at that time."""
 
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple
 
 from gateways import Gateway
 from model import Event, Role
@@ -24,7 +24,7 @@ class Location(NamedTuple):
     def queues(self) -> set[str]:
         return {wait["queue"] for wait in self.reply.get("waits", [])}
 
-    def failure(self, url: str) -> Optional[str]:
+    def failure(self, url: str) -> str | None:
         """Returns why the delivery to this relay has failed for good."""
         failed = (sent for sent in self.reply.get("deliveries", []) if sent["state"] == "failed")
         return next((sent["detail"] for sent in failed if sent["to"].rstrip("/") == url), None)
@@ -92,7 +92,7 @@ class Observation(NamedTuple):
 
     holds: bool
     text: str
-    event: Optional[Event] = None
+    event: Event | None = None
 
 
 @dataclass

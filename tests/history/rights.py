@@ -5,7 +5,6 @@ It also repeats the grants of plugins.
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from typing import Optional
 
 import client
 from gateways import Gateway, served
@@ -34,7 +33,7 @@ def grant_again(world: World, at: Gateway, grants: dict[str, str]) -> None:
         world.log(f"grants {capability} to {id} again", at)
 
 
-def read(world: World, at: Gateway, role: Role, topic: Optional[str]) -> set[str]:
+def read(world: World, at: Gateway, role: Role, topic: str | None) -> set[str]:
     """Returns the ids of the notes that the holder gets at the topic's URL, or on `/`."""
     url, origin = (at.url(topic), role.value) if role is Role.SITE else (at.phone_url(topic), None)
     # The phone port may be closed.

@@ -1,8 +1,8 @@
 """Fixed sequences of operations. Together they let each operation take effect, and give each check a case."""
 
 import time
+from collections.abc import Callable
 from random import Random
-from typing import Callable
 
 import access_operations as access
 import answer_operations as answers

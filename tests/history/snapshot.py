@@ -1,6 +1,7 @@
 """The state of all gateways at one time, which the checks read."""
 
-from typing import Iterator, NamedTuple, Optional, Sequence
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple, Optional
 
 from gateways import Gateway
 from losses import may_evict
@@ -13,7 +14,7 @@ class Case(NamedTuple):
 
     holds: bool
     text: str
-    event: Optional[Event] = None
+    event: Event | None = None
     gateways: Sequence[Gateway] = ()
 
 

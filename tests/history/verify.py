@@ -1,7 +1,8 @@
 """Runs the checks on the healed gateways, until they pass or time out."""
 
 import time
-from typing import Callable, Iterator, Sequence, TypeVar
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypeVar
 
 import checks
 import faulty_checks

@@ -2,7 +2,6 @@
 
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
-from typing import Optional
 
 PORT = 7500
 HOST = f"127.0.0.1:{PORT}"
@@ -15,7 +14,7 @@ class Web(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", PORT), Handler)
         self.paths: list[str] = []
         # Without a body, it closes connections unanswered.
-        self.body: Optional[bytes] = None
+        self.body: bytes | None = None
         Thread(target=self.serve_forever, daemon=True).start()
 
 

@@ -3,11 +3,11 @@
 import hashlib
 import json
 from base64 import b64encode
+from collections.abc import Iterator
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
 from queue import SimpleQueue
 from threading import Thread
-from typing import Iterator
 
 from websocket import ABNF, frame_buffer
 

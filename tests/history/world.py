@@ -3,8 +3,8 @@
 import signal
 import time
 from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Iterable, Optional, Sequence
 
 from faulty_relay import MAIL_PORT, UNLISTED_PORT, FaultyRelay
 from gateways import Gateway, Key, wait_until
@@ -41,7 +41,7 @@ FILE_BYTES, OTHERS_FILES = 15_000, 3
 
 
 class World:
-    def __init__(self, seed: int, folder: Path, binary: str, old: Optional[str]):
+    def __init__(self, seed: int, folder: Path, binary: str, old: str | None):
         self.seed, self.folder, self.web = seed, folder, Web()
         self.keys = {name: Key(f"{seed}/{name}") for name in AUTHORS + RELAY_USERS + OTHER_USERS}
         self.gateways = [Gateway(number, *plan, binary, folder) for number, plan in enumerate(GATEWAYS)]
@@ -114,18 +114,18 @@ class World:
         self.counted_violations: list[str] = []
         # Each event that a gateway had to keep around a restore: when that was, and whether it was stored.
         self.inventory: list[tuple[Gateway, Event, str, bool]] = []
-        self.lines: list[tuple[str, Optional[Gateway], Sequence[Event]]] = []
+        self.lines: list[tuple[str, Gateway | None, Sequence[Event]]] = []
 
-    def log(self, text: str, gateway: Optional[Gateway] = None, events: Sequence[Event] = ()) -> None:
+    def log(self, text: str, gateway: Gateway | None = None, events: Sequence[Event] = ()) -> None:
         line = f"{time.strftime('%T', time.gmtime())} {gateway or 'all'}: {text}"
         self.lines.append((line, gateway, events))
         with (self.folder / "history.log").open("a") as file:
             print(line, file=file)
 
-    def observe(self, check: str, holds: bool, text: str, event: Optional[Event] = None) -> None:
+    def observe(self, check: str, holds: bool, text: str, event: Event | None = None) -> None:
         self.observations[check].append(Observation(holds, text, event))
 
-    def history(self, event: Optional[Event], gateways: Sequence[Gateway]) -> list[str]:
+    def history(self, event: Event | None, gateways: Sequence[Gateway]) -> list[str]:
         """Returns what happened to the event, its versions, requests and targets, its origin and these gateways."""
         if not event:
             return []
@@ -185,7 +185,7 @@ class World:
         return at.is_informed
 
     def write(
-        self, at: Gateway, author: str, kind: int, topic: Optional[str], tags: Iterable = (), text: str = "", age: int = 0
+        self, at: Gateway, author: str, kind: int, topic: str | None, tags: Iterable = (), text: str = "", age: int = 0
     ) -> Event:
         """Signs and records a new event. Without an age, it is its author's newest.
 
@@ -217,14 +217,14 @@ class World:
         return event
 
     def publish(
-        self, at: Gateway, author: str, kind: int, topic: Optional[str], tags: Iterable = (), text: str = "", age: int = 0
+        self, at: Gateway, author: str, kind: int, topic: str | None, tags: Iterable = (), text: str = "", age: int = 0
     ) -> Event:
         """Publishes a new event at the topic's URL, or on `/`."""
         event = self.write(at, author, kind, topic, tags, text, age)
         self.send(at, event, topic)
         return event
 
-    def send(self, at: Gateway, event: Event, topic: Optional[str]) -> str:
+    def send(self, at: Gateway, event: Event, topic: str | None) -> str:
         """Returns the text of the OK."""
         login = None if topic or event.author == at.owner else self.keys[event.author]
         accepted, remark = at.publish(event.signed, topic, login)

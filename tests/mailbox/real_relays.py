@@ -6,7 +6,6 @@ import shutil
 import socket
 import subprocess
 from pathlib import Path
-from typing import Optional
 
 from gateways import wait_until
 from tap import Tap
@@ -19,7 +18,7 @@ class Relay:
         self.command = command
         self.port = port
         self.folder = folder
-        self.process: Optional[subprocess.Popen[bytes]] = None
+        self.process: subprocess.Popen[bytes] | None = None
         self.purge()
         self.tap = Tap(port, folder.with_suffix(".tap"), port + 1)
         self.url = self.tap.url

@@ -5,6 +5,9 @@ Run it as root under `unshare --net --pid --fork --kill-child --mount-proc`, whi
 Needs ip, nft, faketime and Debian's python3-websocket. The trial `traffic` takes 25 minutes, and `detached` 50.
 """
 
+# Each lambda is called before its loop goes on.
+# ruff: noqa: B023
+
 import argparse
 import json
 import signal
@@ -14,14 +17,15 @@ import sys
 import tempfile
 import time
 from base64 import b64decode
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Callable
+from typing import Any
 
 sys.path += [str(Path(__file__).resolve().parents[1] / name) for name in ("history", "packaging")]
 
-from gateways import Gateway, Key, separate, wait_until  # noqa: E402
-from model import DAY, DELETION, NOTE  # noqa: E402
-from real_relays import Relay, start_both  # noqa: E402
+from gateways import Gateway, Key, separate, wait_until
+from model import DAY, DELETION, NOTE
+from real_relays import Relay, start_both
 
 TOPIC = "lighthouse-keepers"
 TEXT = "A note of a usual length, which says when we meet, and what each of us should bring along. "

@@ -13,7 +13,6 @@ import secrets
 import socket
 import sys
 import time
-from typing import Optional
 from urllib.parse import urlsplit
 
 import websocket
@@ -36,7 +35,7 @@ def add(a: Point, b: Point) -> Point:
     return x, (slope * (a[0] - x) - a[1]) % P
 
 
-def key_pair(secret: Optional[int] = None) -> tuple[int, bytes]:
+def key_pair(secret: int | None = None) -> tuple[int, bytes]:
     """This secret or a random one, negated if its point has an odd y, and the point's x."""
     secret = secret or secrets.randbelow(N - 1) + 1
     point = G
@@ -47,7 +46,7 @@ def key_pair(secret: Optional[int] = None) -> tuple[int, bytes]:
     return (N - secret if point[1] % 2 else secret), point[0].to_bytes(32, "big")
 
 
-def note(text: str, kind: int = 1, tags: object = (), key: Optional[int] = None) -> dict[str, object]:
+def note(text: str, kind: int = 1, tags: object = (), key: int | None = None) -> dict[str, object]:
     """An event of this key or of a new one, signed according to BIP 340."""
     (secret, public), (nonce, commitment) = key_pair(key), key_pair()
     fields = {"pubkey": public.hex(), "created_at": int(time.time()), "kind": kind, "tags": tags, "content": text}
@@ -59,14 +58,14 @@ def note(text: str, kind: int = 1, tags: object = (), key: Optional[int] = None)
     return {**fields, "id": digest.hex(), "sig": signature.hex()}
 
 
-def connect(url: str, host: Optional[str] = None, origin: Optional[str] = None) -> websocket.WebSocket:
+def connect(url: str, host: str | None = None, origin: str | None = None) -> websocket.WebSocket:
     # With an origin, the gateway takes this for a web page.
     return websocket.create_connection(
         url, timeout=TIMEOUT, host=host, origin=origin, suppress_origin=not origin, http_no_proxy=["*"]
     )
 
 
-def publish(url: str, text: str) -> Optional[str]:
+def publish(url: str, text: str) -> str | None:
     relay = connect(url)
     relay.send(json.dumps(["EVENT", note(text)]))
     while (answer := json.loads(relay.recv()))[0] != "OK":
@@ -74,7 +73,7 @@ def publish(url: str, text: str) -> Optional[str]:
     return None if answer[2] else f"{url} refused the note: {answer[3]}"
 
 
-def read(url: str, text: str) -> Optional[str]:
+def read(url: str, text: str) -> str | None:
     relay = connect(url)
     relay.send(json.dumps(["REQ", "notes", {"kinds": [1]}]))
     try:
@@ -86,7 +85,7 @@ def read(url: str, text: str) -> Optional[str]:
     return f"{url} refused the query: {answer[2]}"
 
 
-def knock(url: str, file: str) -> Optional[str]:
+def knock(url: str, file: str) -> str | None:
     address = urlsplit(url)
     print("knocking", flush=True)
     while not os.path.exists(file):

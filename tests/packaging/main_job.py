@@ -59,6 +59,7 @@ topics = {{ join = ["town"], default = ["town"] }}
         """Runs a command, checks its exit code and a text in its output, and returns standard output."""
         done = subprocess.run(
             [*self.program, *words],
+            check=False,
             cwd=self.folder,
             env=ENVIRONMENT,
             stdin=subprocess.DEVNULL,

@@ -3,7 +3,10 @@
 const ALPHABET = "qpzry9x8gf2tvdw0s3jn54khce6mua7l";
 const GENERATORS = [0x3b6a57b2, 0x26508e6d, 0x1ea119fa, 0x3d4233dd, 0x2a1462b3];
 
-/** @type {(text: unknown) => text is string} */
+/**
+ * @param {unknown} text
+ * @returns {text is string}
+ */
 export const isHex = (text) => typeof text === "string" && /^[\da-f]{64}$/.test(text);
 
 /** @type {(prefix: string, words: number[]) => number} */

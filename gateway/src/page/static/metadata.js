@@ -39,7 +39,7 @@ function filterGif(view) {
 /** @type {Filter} */
 function filterPng(view) {
 	const parts = [view.buffer.slice(0, 8)];
-	for (let at = 8; ; ) {
+	for (let at = 8; ;) {
 		const name = text(view, at + 4, 4);
 		const end = at + 12 + view.getUint32(at);
 		if (name === "eXIf" && orientation(view, at + 8) > 1) throw new Error("The picture would be turned.");

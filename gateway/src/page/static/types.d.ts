@@ -328,7 +328,7 @@ interface Excerpt {
 }
 interface CountLabel {
 	element: HTMLElement;
-	hidden: boolean;
+	hidden: HTMLElement["hidden"];
 	textContent: string | null;
 }
 interface ShownTopic {

@@ -27,7 +27,7 @@ need_npm_and_pip() {
 need_nextest() {
   need /usr/bin/time time
   cargo nextest show-config version --config-file .ci/nextest.toml >/dev/null 2>&1 \
-    || env --unset CARGO_TARGET_DIR cargo install --locked --debug --force cargo-nextest@0.9.143
+    || env --unset CARGO_TARGET_DIR cargo install --locked --debug --force cargo-nextest@0.9.155
 }
 
 need_std_source() {

@@ -22,7 +22,7 @@ prepare() {
 
   # Cargo would take a build from the future for newer than any change.
   local future
-  future=$(find "$CARGO_TARGET_DIR" -maxdepth 5 -name invoked.timestamp -newermt now -print -quit)
+  future=$(find "$CARGO_TARGET_DIR" -maxdepth 6 -name invoked.timestamp -newermt now -print -quit)
   [ -z "$future" ] || fail "$future is newer than the clock; set the clock, or delete $CARGO_TARGET_DIR"
 
   python3 -B .ci/mirror.py . "$mirror"

@@ -14,7 +14,7 @@ concurrency:
   cancel-in-progress: true
 
 env:
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 defaults:
   run:
@@ -26,7 +26,7 @@ jobs:
     timeout-minutes: 120
     # The check needs Debian and root: it makes network namespaces, and starts a systemd and a Docker engine.
     container:
-      image: docker.io/library/rust:1.95.0-bookworm
+      image: docker.io/library/rust:1.100.1-bookworm
       # That engine keeps its images in /tmp, which must not be an overlay itself.
       options: --privileged --init --cgroupns host --volume /tmp
     env:
@@ -38,7 +38,7 @@ jobs:
       # Debian's Node is too old for the client libraries.
       - uses: actions/setup-node@v6
         with:
-          node-version: 20
+          node-version: 26
       - name: Install tools
         run: |
           rustup component add clippy rustfmt
@@ -52,9 +52,7 @@ jobs:
             /usr/local/cargo/bin/cargo-nextest
             /usr/local/cargo/registry
             /var/cache/nostr-gateway/ci-mirror
-            /var/cache/nostr-gateway/ci-target/debug/.fingerprint
             /var/cache/nostr-gateway/ci-target/debug/build
-            /var/cache/nostr-gateway/ci-target/debug/deps
       - run: .ci/run
 
   test:

@@ -10,7 +10,7 @@ permissions:
   contents: read
 
 env:
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
   CARGO_INCREMENTAL: "0"
   # Rust's default. C code would otherwise be compiled for the runner's version.
   MACOSX_DEPLOYMENT_TARGET: "11.0"

@@ -1,7 +1,7 @@
 # Builds the gateway's image from this tree:
 #   docker build --file config/docker/Dockerfile --tag nostr-gateway .
 # The targets dht, pkarr and iroh-relay are the servers of docker-compose.yml.
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # The caches are locked here, because cargo's own lock is outside them.
@@ -16,13 +16,13 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
         cp --parents $manifest $folder/config.schema.json $folder/*.wasm /out/share || exit; \
     done
 
-FROM docker.io/library/rust:1.95-bookworm AS build-pkarr
+FROM docker.io/library/rust:1.100-bookworm AS build-pkarr
 RUN --mount=type=cache,id=pkarr-registry,target=/usr/local/cargo/registry,sharing=locked \
     cargo install --locked --root /out pkarr-relay@2.1.0
 
-FROM docker.io/library/rust:1.95-bookworm AS build-iroh-relay
+FROM docker.io/library/rust:1.100-bookworm AS build-iroh-relay
 RUN --mount=type=cache,id=iroh-relay-registry,target=/usr/local/cargo/registry,sharing=locked \
-    cargo install --locked --root /out --features server iroh-relay@1.4.1
+    cargo install --locked --root /out --features server iroh-relay@1.7.0
 
 # Collects what the programs need of Debian, which as a whole is larger than the gateway: the C library,
 # certificates, and BusyBox for a shell and health checks.

@@ -11,7 +11,8 @@ use std::{
     process::Command,
 };
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
+use nostr_gateway::protocol::hex;
 use sha2::{Digest, Sha256};
 
 const CACHE: &str = "plugin-cache";
@@ -51,7 +52,7 @@ fn provide(binary: &Path, plugin: &Path, data_dir: &Path) {
 /// Returns the file with the machine code, or `None` if the component does not compile.
 fn compile_once(binary: &Path, component: &[u8]) -> Option<PathBuf> {
     let pool = std::env::current_exe().unwrap().with_file_name("compiled-plugins");
-    let folder = pool.join(format!("{:x}", Sha256::digest(component)));
+    let folder = pool.join(hex::encode(&Sha256::digest(component)));
     let data_dir = folder.join("data");
     create_private_folder(&data_dir);
 

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use nostr_gateway::ca_certs::crypto_provider;
 use tokio::{
     net::{TcpListener, TcpStream},
     task::{JoinHandle, JoinSet},
 };
 use tokio_rustls::{
     TlsAcceptor,
-    rustls::{ServerConfig, crypto::ring, pki_types::PrivatePkcs8KeyDer},
+    rustls::{ServerConfig, pki_types::PrivatePkcs8KeyDer},
 };
 
 /// Accepts `wss://` connections and forwards them to a relay without TLS.
@@ -48,7 +49,7 @@ impl Drop for TlsProxy {
 pub(crate) fn self_signed(host: &str) -> (TlsAcceptor, String) {
     let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -7,13 +7,14 @@ use std::{
 };
 
 use futures_util::{FutureExt, SinkExt, StreamExt};
+use nostr_gateway_sys::ca_certs::crypto_provider;
 use tokio::{
     net::{TcpSocket, TcpStream},
     time::timeout,
 };
 use tokio_rustls::{
     TlsConnector,
-    rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName},
+    rustls::{ClientConfig, RootCertStore, pki_types::ServerName},
 };
 use tokio_tungstenite::{
     MaybeTlsStream, WebSocketStream, client_async_with_config,
@@ -176,7 +177,7 @@ impl Target {
 /// TLS with the root certificates that browsers trust.
 fn tls() -> TlsConnector {
     let roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring has the ciphers of the default versions")
         .with_root_certificates(roots)

@@ -1,6 +1,6 @@
 //! Definition of the test events, which are generated from a seed, and the samples of them that queries use.
 
-use secp256k1::{Keypair, Message, SECP256K1};
+use secp256k1::{Keypair, schnorr};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -75,14 +75,14 @@ pub struct Unsigned {
 pub fn keypair(seed: u64, author: u32) -> Keypair {
     let text = format!("nostr-gateway bench, seed {seed}, author {author}");
     let secret: [u8; 32] = Sha256::digest(text.as_bytes()).into();
-    Keypair::from_seckey_slice(SECP256K1, &secret)
+    Keypair::from_secret_bytes(secret)
         .expect("a hash is a valid key except with probability 2^-127")
 }
 
 /// Appends the EVENT message of a signed event and a newline.
 pub fn sign(event: &Unsigned, keypair: &Keypair, out: &mut String) {
     // Without random data, the signature is the same in every run.
-    let sig = SECP256K1.sign_schnorr_no_aux_rand(&Message::from_digest(event.id), keypair);
+    let sig = schnorr::sign_no_aux_rand(&event.id, keypair);
     out.push_str(&event.head);
     hex::append(sig.as_ref(), out);
     out.push_str("\"}]\n");

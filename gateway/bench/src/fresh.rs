@@ -22,7 +22,7 @@ impl Fresh {
         let tags = json(&[["t", hashtag]]);
         let frames = (0..count).filter_map(|number| {
             let key = &keys[(number % AUTHORS) as usize];
-            let pubkey = hex::encode(&key.x_only_public_key().0.serialize());
+            let pubkey = hex::encode(&key.x_only_public_key().0.to_byte_array());
             // About as long as the events of the data set.
             let content = json(&format!("{number} {}", "what everybody hears at once ".repeat(6)));
             let event = unsigned(number % AUTHORS, &pubkey, now, 1, &tags, &content);

@@ -50,7 +50,7 @@ impl Generator {
         let authors = (0..spec.authors)
             .map(|author| {
                 let key = keypair(spec.seed, author).x_only_public_key().0;
-                hex::encode(&key.serialize())
+                hex::encode(&key.to_byte_array())
             })
             .collect();
         Self {

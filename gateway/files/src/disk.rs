@@ -84,10 +84,17 @@ fn remove_if_present(path: PathBuf) -> io::Result<()> {
     }
 }
 
-fn hash_of(file: &fs::File) -> io::Result<FileHash> {
+fn hash_of(mut file: &fs::File) -> io::Result<FileHash> {
     let mut hash = Sha256::new();
-    io::copy(&mut io::BufReader::with_capacity(CHUNK_BYTES, file), &mut hash)?;
-    Ok(hash.finalize().into())
+    let mut chunk = vec![0; CHUNK_BYTES];
+    loop {
+        match io::Read::read(&mut file, &mut chunk) {
+            Ok(0) => return Ok(hash.finalize().into()),
+            Ok(length) => hash.update(&chunk[..length]),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 /// The files in a folder, each with the time of its last change.

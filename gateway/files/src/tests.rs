@@ -8,7 +8,7 @@ use nostr_gateway_pipeline::{
     files::{FileFacts, FileNote, MemberScope, NoteState, NoteTime, TopicFile, Upload},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Duration, Instant};
 
 use crate::{

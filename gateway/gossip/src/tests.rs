@@ -28,7 +28,7 @@ use nostr_gateway_protocol::{
     private::mailbox::LoggedEvent,
 };
 use parking_lot::{Mutex, MutexGuard};
-use secp256k1::{Keypair, Message, SECP256K1};
+use secp256k1::{Keypair, schnorr};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
 
@@ -587,8 +587,8 @@ fn event(kind: u16, content: &str) -> Event {
 }
 
 fn event_at(now: u64, kind: u16, content: &str) -> Event {
-    let key = Keypair::from_seckey_slice(SECP256K1, &[7; 32]).unwrap();
-    let author = hex::encode(&key.x_only_public_key().0.serialize());
+    let key = Keypair::from_secret_bytes([7; 32]).unwrap();
+    let author = hex::encode(&key.x_only_public_key().0.to_byte_array());
     let json = |id: &str, sig: &str| {
         format!(
             r#"{{"id":"{id}","pubkey":"{author}","created_at":{now},"kind":{kind},"tags":[],"content":"{content}","sig":"{sig}"}}"#
@@ -596,8 +596,8 @@ fn event_at(now: u64, kind: u16, content: &str) -> Event {
     };
     let draft = Event::parse(&json(&"0".repeat(64), &"0".repeat(128))).unwrap();
     let id = compute_id(&draft);
-    let sig = SECP256K1.sign_schnorr_no_aux_rand(&Message::from_digest(id.0), &key);
-    Event::parse(&json(&id.to_string(), &hex::encode(&sig.serialize()))).unwrap()
+    let sig = schnorr::sign_no_aux_rand(&id.0, &key);
+    Event::parse(&json(&id.to_string(), &hex::encode(&sig.to_byte_array()))).unwrap()
 }
 
 /// Only the series that have counted something. Most exist from the start, with 0.

@@ -1,6 +1,6 @@
 //! Keys and ids as people copy them from clients: `npub1…`, `note1…` and the like (NIP-19, NIP-21).
 
-use std::fmt;
+use std::{fmt, ops::RangeInclusive};
 
 use bech32::{Bech32, Checksum, Hrp, primitives::decode::CheckedHrpstring};
 use serde_json::Value;
@@ -12,6 +12,9 @@ enum LongBech32 {}
 
 impl Checksum for LongBech32 {
     type MidstateRepr = u32;
+    type CorrectionField = <Bech32 as Checksum>::CorrectionField;
+    const ROOT_GENERATOR: Self::CorrectionField = Bech32::ROOT_GENERATOR;
+    const ROOT_EXPONENTS: RangeInclusive<usize> = Bech32::ROOT_EXPONENTS;
     const CODE_LENGTH: usize = usize::MAX;
     const CHECKSUM_LENGTH: usize = Bech32::CHECKSUM_LENGTH;
     const GENERATOR_SH: [u32; 5] = Bech32::GENERATOR_SH;

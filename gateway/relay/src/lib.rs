@@ -155,7 +155,7 @@ impl OncePerMinute {
     fn is_due(&self) -> bool {
         let now = nostr_gateway_sys::clock::unix_now();
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
                 (last.abs_diff(now) >= 60).then_some(now)
             })
             .is_ok()

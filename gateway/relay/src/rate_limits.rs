@@ -219,7 +219,7 @@ impl CountPermit {
         let add =
             |current: u32| current.checked_add(count).filter(|current| max == 0 || *current <= max);
         let counted = address.counter(counter);
-        counted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        counted.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(Self { address, counter, count })
     }
 }

@@ -108,6 +108,10 @@ pub(super) enum UnsealError {
 }
 
 impl Key {
+    #[expect(
+        deprecated,
+        reason = "earlier releases and the `age` of Debian read no other kind of key"
+    )]
     pub fn generate() -> Self {
         Self::Pair(x25519::Identity::generate())
     }

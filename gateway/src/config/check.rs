@@ -36,7 +36,7 @@ pub(super) fn read(tree: &Dict) -> (Config, Vec<Problem>) {
                     read_element(&format!("{name}[{index}]"), section, element, &mut problems)
                 });
                 let list: Vec<Value> = list.collect();
-                clean.insert(name.clone(), list.into());
+                clean.insert(name.clone(), list);
             }
             (_, other) => {
                 let text = format!("found {}; write {}", keys::shown(other), section.header());

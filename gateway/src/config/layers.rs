@@ -151,7 +151,7 @@ fn with_upstreams(mut figment: Figment, urls: &[String]) -> Figment {
 
         let name = free_name(url, &names);
         names.insert(name.clone());
-        stream.insert("name".to_owned(), name.into());
+        stream.insert("name", name);
         let tree = Dict::from([("upstream".to_owned(), vec![Value::from(stream)].into())]);
         figment = figment.admerge(Layer::new(FLAG, "--upstream", tree));
     }

@@ -51,7 +51,7 @@ impl SharingStats {
         local: Option<LocalReason>,
     ) {
         let Some(reason) = local else {
-            self.last = Some(id).filter(|_| evidence.is_fresh).or(self.last);
+            self.last = evidence.is_fresh.then_some(id).or(self.last);
             return;
         };
         let count = self.local.entry(reason.name()).or_default();

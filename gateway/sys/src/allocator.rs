@@ -4,13 +4,11 @@
 //! mimalloc until a thread allocates some seconds later, the C library until it is told to release it.
 //! Without this module, an idle gateway would keep all memory that it used under load.
 
+use libmimalloc_sys::{mi_collect, mi_option_purge_delay, mi_option_set_default};
+
 /// Chosen for events, which are many small allocations on several threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// How long mimalloc keeps free pages, in milliseconds: `mi_option_purge_delay` in `mimalloc.h`. The
-/// bindings have no name for it.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
 /// Runs before `main`, because Rust's runtime allocates, and mimalloc then reserves its first arena.
 #[cfg(target_os = "linux")]
@@ -24,12 +22,12 @@ static BEFORE_MAIN: extern "C" fn() = fit_address_space;
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "the allocators have no safe interface")]
 extern "C" fn fit_address_space() {
-    /// `mi_option_arena_reserve` in `mimalloc.h`, in KiB.
-    const ARENA_RESERVE: libmimalloc_sys::mi_option_t = 23;
+    use libmimalloc_sys::mi_option_arena_reserve;
+
     let Some(limit) = crate::address_space::limit() else { return };
     let kib = (limit / 16 / 1024).clamp(32 << 10, 1 << 20);
     // SAFETY: it sets a number, and there is no other thread yet.
-    unsafe { libmimalloc_sys::mi_option_set_default(ARENA_RESERVE, kib as std::ffi::c_long) };
+    unsafe { mi_option_set_default(mi_option_arena_reserve, kib as std::ffi::c_long) };
     #[cfg(target_env = "gnu")]
     {
         let arenas = (limit >> 30).clamp(1, 32);
@@ -48,7 +46,7 @@ pub fn begin() {
 #[allow(unsafe_code, reason = "the allocator has no safe interface")]
 fn set_purge_delay(milliseconds: std::ffi::c_long) {
     // SAFETY: it sets a number that the allocator reads whenever a page becomes free.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, milliseconds) };
+    unsafe { mi_option_set_default(mi_option_purge_delay, milliseconds) };
 }
 
 /// Returns all free memory immediately. Takes milliseconds, so call it when the gateway is idle.
@@ -65,7 +63,7 @@ pub fn release_idle() {
 #[allow(unsafe_code, reason = "the allocator has no safe interface")]
 fn collect(is_urgent: bool) {
     // SAFETY: it releases only unused memory, and any thread may call it at any time.
-    unsafe { libmimalloc_sys::mi_collect(is_urgent) };
+    unsafe { mi_collect(is_urgent) };
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

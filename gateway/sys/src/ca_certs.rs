@@ -10,10 +10,16 @@ use tokio_rustls::rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::ring,
+    crypto::{CryptoProvider, ring},
 };
 
 use crate::{pem, tasks};
+
+/// The cryptography of all our TLS connections.
+#[expect(deprecated, reason = "iroh links ring, and aws-lc would be a second large C library")]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    ring::default_provider().into()
+}
 
 /// Reads certificates from a PEM file; none if the path is empty.
 ///
@@ -39,13 +45,12 @@ pub fn verifier(
 ) -> Arc<dyn ServerCertVerifier> {
     let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
     roots.add_parsable_certificates(own.iter().cloned().chain(system));
-    let usual =
-        WebPkiServerVerifier::builder_with_provider(roots.into(), ring::default_provider().into());
+    let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), crypto_provider());
     Arc::new(Verifier { usual: usual.build().expect("there are roots"), own })
 }
 
 pub fn client_config(verifier: Arc<dyn ServerCertVerifier>) -> Arc<ClientConfig> {
-    let config = ClientConfig::builder_with_provider(ring::default_provider().into())
+    let config = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .expect("ring has the ciphers of the default versions");
     config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth().into()

@@ -147,7 +147,7 @@ impl ForgedEventCounter {
             _ => junk.saturating_sub(VALID_EVENT_WEIGHT),
         };
         // Never fails: the closure always returns a value.
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |junk| Some(next(junk)));
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |junk| Some(next(junk)));
     }
 
     pub fn is_too_much(&self) -> bool {

@@ -4,7 +4,6 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::Arc,
 };
 
 use anyhow::Context;
@@ -67,7 +66,7 @@ async fn main() -> anyhow::Result<()> {
 fn certified(address: IpAddr) -> anyhow::Result<(String, rustls::ServerConfig)> {
     let made = rcgen::generate_simple_self_signed([address.to_string()])?;
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = iroh_relay::tls::default_provider();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

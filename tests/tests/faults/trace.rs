@@ -268,5 +268,6 @@ fn number(text: &str) -> Option<u64> {
 /// Decodes strings like `\x2f\x74`; strace writes all strings in this form here.
 fn unescape(text: &str) -> Vec<u8> {
     let digit = |digit: u8| if digit > b'9' { digit - b'a' + 10 } else { digit - b'0' };
-    text.as_bytes().chunks_exact(4).map(|byte| digit(byte[2]) << 4 | digit(byte[3])).collect()
+    let (escapes, _) = text.as_bytes().as_chunks();
+    escapes.iter().map(|&[_, _, high, low]| digit(high) << 4 | digit(low)).collect()
 }

@@ -58,7 +58,10 @@ impl<V> Assembly<V> {
     fn chain(&self, first: Hash) -> Option<Vec<Hash>> {
         let mut chain = vec![first];
         while let Some(next) = self.parts.get(chain.last()?)?.next {
-            chain.push(Some(next).filter(|_| chain.len() < frame::MAX_PARTS)?);
+            if chain.len() >= frame::MAX_PARTS {
+                return None;
+            }
+            chain.push(next);
         }
         Some(chain)
     }

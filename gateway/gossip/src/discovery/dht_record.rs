@@ -80,7 +80,7 @@ impl RecordKeys {
 
     fn new(topic: TopicId, secret: &[u8], gossip: [u8; 32]) -> Self {
         let mut hash = Zeroizing::new([0_u8; 64]);
-        Sha512::new_with_prefix(secret).finalize_into((&mut hash[..]).into());
+        Sha512::new_with_prefix(secret).finalize_into((&mut *hash).into());
         let mut secret_hash = Zeroizing::new([0; 32]);
         secret_hash.copy_from_slice(&hash[..32]);
         // The default rotation only hashes. It never calls foreign code on our async workers.

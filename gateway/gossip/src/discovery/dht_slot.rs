@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng, seq::index};
+use rand::{RngExt, seq::index};
 use tokio::time::Instant;
 
 use super::rounds::{self, LOW_NEIGHBORS, RoundStatus};
@@ -53,7 +53,7 @@ impl Slot {
     }
 
     /// A random sample of the slots of a level.
-    pub fn spares(minute: u64, level: u8, random: &mut impl Rng) -> Vec<Self> {
+    pub fn spares(minute: u64, level: u8, random: &mut impl RngExt) -> Vec<Self> {
         let size = level_size(level);
         let slot = |index| Self::Hour { hour: minute / 60, level, index: index as u16 };
         index::sample(random, size, SAMPLE.min(size)).into_iter().map(slot).collect()
@@ -119,7 +119,7 @@ struct Published {
 }
 
 impl PublishedRecords {
-    pub fn published(&mut self, slot: Slot, now: Instant, random: &mut impl Rng) {
+    pub fn published(&mut self, slot: Slot, now: Instant, random: &mut impl RngExt) {
         let max_wait = REWRITE_DELAY.mul_f64(1.0 + 2.0 * random.random::<f64>());
         let published = Some(Published { slot, at: now, max_wait, is_missing: false });
         match slot {

@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
-use rand::Rng;
+use rand::RngExt;
 use tokio_util::sync::CancellationToken;
 
 use super::rounds;
@@ -99,7 +99,7 @@ impl Reconnector {
 fn choose(
     lost: impl Iterator<Item = EndpointId>,
     sought: &BTreeSet<EndpointId>,
-    random: &mut impl Rng,
+    random: &mut impl RngExt,
 ) -> Vec<EndpointId> {
     let others = lost.filter(|peer| !sought.contains(peer)).collect();
     rounds::some(MAX_CONCURRENT_DIALS.saturating_sub(sought.len()), others, random)

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use iroh::EndpointId;
-use rand::Rng;
+use rand::RngExt;
 use sha2::{Digest, Sha256};
 
 use super::advertisement::PeerAdvertisement;
@@ -111,7 +111,7 @@ impl RoundStatus {
     }
 
     /// Whether this round reads the DHT.
-    pub fn should_look_up(self, random: &mut impl Rng) -> bool {
+    pub fn should_look_up(self, random: &mut impl RngExt) -> bool {
         match self.neighbors {
             0 => true,
             1..LOW_NEIGHBORS => {
@@ -145,7 +145,7 @@ impl RoundSelection {
         me: EndpointId,
         neighbors: &[EndpointId],
         sightings: impl Iterator<Item = &'a PeerAdvertisement>,
-        random: &mut impl Rng,
+        random: &mut impl RngExt,
     ) -> Vec<EndpointId> {
         let max = if neighbors.is_empty() { MAX_REFERRED } else { 1 };
         let all = sightings.flat_map(|advertisement| {
@@ -161,7 +161,7 @@ pub fn known(
     me: EndpointId,
     neighbors: &[EndpointId],
     peers: impl IntoIterator<Item = EndpointId>,
-    random: &mut impl Rng,
+    random: &mut impl RngExt,
 ) -> Vec<EndpointId> {
     let max = match neighbors.len() {
         0 => KNOWN,
@@ -172,7 +172,7 @@ pub fn known(
 }
 
 /// Selects at most `max` peers at random.
-pub fn some(max: usize, peers: Vec<EndpointId>, random: &mut impl Rng) -> Vec<EndpointId> {
+pub fn some(max: usize, peers: Vec<EndpointId>, random: &mut impl RngExt) -> Vec<EndpointId> {
     // A set ordered by a random key, so that no id is preferred.
     let peers: BTreeSet<_> = peers.into_iter().map(|peer| (random.random::<u64>(), peer)).collect();
     peers.into_iter().map(|(_, peer)| peer).take(max).collect()

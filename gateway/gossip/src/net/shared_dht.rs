@@ -113,7 +113,7 @@ impl SharedDht {
             let nodes = nodes.iter().filter_map(|node| node.parse().ok());
             // A node that is listed twice would get each request twice.
             let nodes = nodes.filter(|node| !state.bootstrap.contains(node));
-            let nodes = nodes.choose_multiple(&mut rand::rng(), SAVED_NODES);
+            let nodes = nodes.sample(&mut rand::rng(), SAVED_NODES);
             if !nodes.is_empty() {
                 state.saved_nodes = nodes;
             }

@@ -8,7 +8,7 @@ use nostr_gateway_protocol::{
     Event, EventId,
     frame::{self, GossipFrame, MAX_GOSSIP_BYTES},
 };
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     event::SimEvent,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use nostr_gateway_protocol::{Event, EventId, hex};
-use rand::Rng;
+use rand::RngExt;
 use sha2::{Digest, Sha256};
 
 use super::{measure::quantile, world::World};

@@ -9,7 +9,7 @@ use std::{
 use iroh::{EndpointId, SecretKey};
 use iroh_gossip::TopicId;
 use nostr_gateway_protocol::{Event, EventId};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::Instant;
 
 use super::{

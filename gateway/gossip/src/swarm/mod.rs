@@ -20,7 +20,7 @@ use iroh_gossip::{
     TopicId,
     proto::{Command, PeerData, Scope, topic::InEvent},
 };
-use rand_of_gossip::{SeedableRng, rngs::StdRng};
+use rand::{SeedableRng, rngs::StdRng};
 use tokio::time::Instant;
 
 pub use connections::ConnectionId;

@@ -68,7 +68,7 @@ mod tests {
         TopicId,
         proto::{Command, InEvent, OutEvent, PeerData, State, state::MessageKind},
     };
-    use rand_of_gossip::{SeedableRng, rngs::StdRng};
+    use rand::{SeedableRng, rngs::StdRng};
     use tokio::time::Instant;
 
     use super::*;

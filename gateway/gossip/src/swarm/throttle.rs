@@ -159,7 +159,7 @@ mod tests {
     }
 
     fn encode(message: Broadcast<'_>) -> Vec<u8> {
-        postcard::to_stdvec(&Message::Broadcast(message)).unwrap()
+        postcard::to_vec(&Message::Broadcast(message)).unwrap()
     }
 
     fn gossip() -> Vec<u8> {

@@ -13,7 +13,7 @@ use iroh_gossip::proto::{
     topic::{InEvent, Message, OutEvent, State, Timer},
 };
 use nostr_gateway_sys::leaky_bucket::LeakyBucket;
-use rand_of_gossip::rngs::StdRng;
+use rand::rngs::StdRng;
 use tokio::time::Instant;
 
 use super::{
@@ -187,7 +187,7 @@ impl Swarm {
                 // A copy for neighbors only would keep the others from being forwarded.
                 let scope = scope.for_swarm();
                 let gossip = wire::Message::Broadcast(Broadcast::Gossip { id, content, scope });
-                let bytes = filtered.insert(postcard::to_stdvec(&gossip).unwrap_or_default());
+                let bytes = filtered.insert(postcard::to_vec(&gossip).unwrap_or_default());
                 match self.decisions.get(&id) {
                     None => return self.hold(from, id, content, bytes, now, steps),
                     Some(true) if self.prunes(&from, &id, now) => {}
@@ -208,8 +208,7 @@ impl Swarm {
                     return;
                 }
                 announced.level = level;
-                filtered =
-                    postcard::to_stdvec(&wire::Message::Broadcast(Broadcast::IHave(ids))).ok();
+                filtered = postcard::to_vec(&wire::Message::Broadcast(Broadcast::IHave(ids))).ok();
             }
             Ok(wire::Message::Broadcast(_)) => {}
         }
@@ -346,7 +345,7 @@ impl Swarm {
             match out {
                 OutEvent::SendMessage(peer, message) => {
                     let bytes =
-                        postcard::to_stdvec(&message).ok().filter(|bytes| bytes.len() < MAX_FRAME);
+                        postcard::to_vec(&message).ok().filter(|bytes| bytes.len() < MAX_FRAME);
                     // For ids from before the throttle. It would undo the `Prune`.
                     if bytes.as_ref().is_some_and(|bytes| bytes.starts_with(&wire::GRAFT))
                         && self.throttle.is_throttled(&peer, now)

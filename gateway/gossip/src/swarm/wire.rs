@@ -96,7 +96,7 @@ struct Addresses {
 pub fn encode_addresses(address: &EndpointAddr) -> PeerData {
     let (relay, direct) =
         (address.relay_urls().next().cloned(), address.ip_addrs().copied().collect());
-    PeerData::new(postcard::to_stdvec(&Addresses { relay, direct }).unwrap_or_default())
+    PeerData::new(postcard::to_vec(&Addresses { relay, direct }).unwrap_or_default())
 }
 
 pub fn decode_addresses(peer: EndpointId, data: &PeerData) -> Option<EndpointAddr> {

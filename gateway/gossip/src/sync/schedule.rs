@@ -11,7 +11,7 @@ use std::{
 
 use iroh::EndpointId;
 use nostr_gateway_sys::backoff::doubled;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Instant;
 
 /// The seconds of `created_at` that a reconciliation covers unless it is deep.
@@ -196,7 +196,7 @@ impl SyncSchedule {
     }
 
     /// Starts the next reconciliation that is due. Returns the peer, and whether to cover the whole topic.
-    pub fn start(&mut self, now: Instant, random: &mut impl Rng) -> Option<(EndpointId, bool)> {
+    pub fn start(&mut self, now: Instant, random: &mut impl RngExt) -> Option<(EndpointId, bool)> {
         if self.plans.is_empty() {
             self.next_round = None;
             return None;
@@ -219,7 +219,7 @@ impl SyncSchedule {
     }
 
     /// Starts the periodic round if it is due. Returns the neighbor whose last reconciliation is the oldest.
-    fn start_round(&mut self, now: Instant, random: &mut impl Rng) -> Option<EndpointId> {
+    fn start_round(&mut self, now: Instant, random: &mut impl RngExt) -> Option<EndpointId> {
         if self.next_round.is_some_and(|at| now < at) {
             return None;
         }
@@ -275,7 +275,7 @@ impl SyncSchedule {
     }
 
     /// Handles a neighbor's hint that it has new events.
-    pub fn hinted(&mut self, peer: &EndpointId, now: Instant, random: &mut impl Rng) {
+    pub fn hinted(&mut self, peer: &EndpointId, now: Instant, random: &mut impl RngExt) {
         if let Some(plan) = self.plans.get_mut(peer) {
             plan.empty_syncs.touch(now);
             let apart = plan.empty_syncs.times(MIN_SESSION_INTERVAL);
@@ -325,7 +325,7 @@ impl SyncSchedule {
         peer: &EndpointId,
         ended: SessionOutcome,
         now: Instant,
-        random: &mut impl Rng,
+        random: &mut impl RngExt,
     ) {
         let interval = self.interval(random);
         let Some(plan) = self.plans.get_mut(peer) else { return };
@@ -397,7 +397,7 @@ impl SyncSchedule {
     }
 
     /// Varies the interval by up to a fifth, so that gateways do not act at the same time.
-    fn interval(&self, random: &mut impl Rng) -> Duration {
+    fn interval(&self, random: &mut impl RngExt) -> Duration {
         self.interval.mul_f64(0.8 + 0.4 * random.random::<f64>())
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use iroh::EndpointId;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::discovery::rounds;
 use crate::swarm::overlay::ACTIVE_VIEW_CAPACITY;
@@ -50,7 +50,7 @@ impl LostNeighbors {
         neighbors: &BTreeSet<EndpointId>,
         now: Instant,
         is_silent: impl Fn(&EndpointId) -> bool,
-        random: &mut impl Rng,
+        random: &mut impl RngExt,
     ) -> Vec<EndpointId> {
         self.keep(|peer| !neighbors.contains(peer));
         let mut due = Vec::new();

@@ -236,8 +236,8 @@ enum LoadedPlugin {
 impl LoadedPlugin {
     /// Checks that a component starts, by creating an instance and calling its `init`. Runs guest code.
     fn start(plugin: Arc<Plugin>) -> Result<Self, CallError> {
-        let first =
-            Some(Instance::new(&plugin)?).filter(|_| plugin.manifest.world.evaluates_events());
+        let instance = Instance::new(&plugin)?;
+        let first = plugin.manifest.world.evaluates_events().then_some(instance);
         Ok(Self::Component(plugin, first))
     }
 

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use wasmtime::{Engine, component::Component};
 
@@ -251,7 +251,7 @@ impl CacheFolder {
     }
 
     fn mac(&self, name: &str, compiled: &[u8]) -> Hmac<Sha256> {
-        let mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.key);
+        let mac = Hmac::<Sha256>::new_from_slice(&self.key);
         let mut mac = mac.expect("HMAC takes keys of any length");
         mac.update(name.as_bytes());
         mac.update(compiled);

@@ -6,7 +6,7 @@ mod verifier;
 
 use std::{fmt, sync::Arc};
 
-use secp256k1::{Message, SECP256K1, XOnlyPublicKey, schnorr};
+use secp256k1::{XOnlyPublicKey, schnorr};
 use sha2::{Digest, Sha256};
 
 use super::{hex, kinds};
@@ -252,10 +252,8 @@ impl VerifiedEvent {
             return Err(VerifyError::Id);
         }
         let key = point(&event.pubkey)?;
-        let sig = schnorr::Signature::from_slice(&event.sig).map_err(|_| VerifyError::Signature)?;
-        SECP256K1
-            .verify_schnorr(&sig, &Message::from_digest(event.id.0), &key)
-            .map_err(|_| VerifyError::Signature)?;
+        let sig = schnorr::Signature::from_byte_array(event.sig);
+        schnorr::verify(&sig, &event.id.0, &key).map_err(|_| VerifyError::Signature)?;
         Ok(Self(Arc::new(event)))
     }
 
@@ -280,7 +278,7 @@ impl std::ops::Deref for VerifiedEvent {
 
 /// Decodes a public key to its point on the curve (BIP-340).
 fn point(key: &PublicKey) -> Result<XOnlyPublicKey, VerifyError> {
-    XOnlyPublicKey::from_slice(&key.0).map_err(|_| VerifyError::PublicKey)
+    XOnlyPublicKey::from_byte_array(key.0).map_err(|_| VerifyError::PublicKey)
 }
 
 /// SHA-256 over the canonical array `[0, pubkey, created_at, kind, tags, content]` (NIP-01).

@@ -4,7 +4,7 @@
 //! ones are useless on other connections; the role, so that they cannot be sent back; and both endpoint ids,
 //! which the connection has proven.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
@@ -43,8 +43,7 @@ pub type Proof = [u8; 32];
 
 impl Binding {
     fn mac(&self, key: &[u8; 32], purpose: &[u8], role: Role, epoch: u64) -> [u8; 32] {
-        let mut mac =
-            <Hmac<Sha256> as Mac>::new_from_slice(key).expect("HMAC takes keys of any length");
+        let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
         mac.update(PROTOCOL);
         mac.update(purpose);
         mac.update(&[match role {

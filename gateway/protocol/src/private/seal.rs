@@ -4,7 +4,7 @@
 //! everybody can see whether two frames are equal. The nonce is a MAC over everything that is sealed, with
 //! its own key. So two different frames share a nonce only if 192 bits collide.
 
-use chacha20poly1305::{Key, KeyInit, Tag, XChaCha20Poly1305, XNonce, aead::AeadInPlace};
+use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
@@ -56,7 +56,7 @@ impl Sealer {
         associated.extend_from_slice(&epoch.to_be_bytes());
         topic.write(&mut associated);
         Self {
-            cipher: XChaCha20Poly1305::new(Key::from_slice(&*keys.encryption)),
+            cipher: XChaCha20Poly1305::new((&*keys.encryption).into()),
             nonce_key: keys.nonce.clone(),
             associated,
         }
@@ -75,13 +75,10 @@ impl Sealer {
         sealed.push(SEALED);
         sealed.extend_from_slice(&nonce);
         sealed.extend_from_slice(frame);
+        let body = &mut sealed[1 + NONCE..];
         let tag = self
             .cipher
-            .encrypt_in_place_detached(
-                XNonce::from_slice(&nonce),
-                &self.associated,
-                &mut sealed[1 + NONCE..],
-            )
+            .encrypt_inout_detached(&nonce.into(), &self.associated, body.into())
             .map_err(|_| SealError::TooLong)?;
         sealed.extend_from_slice(&tag);
         Ok(sealed)
@@ -101,11 +98,11 @@ impl Sealer {
         let (body, tag) = rest.split_last_chunk::<TAG>().ok_or(SealError::Sealed)?;
         let mut frame = body.to_vec();
         self.cipher
-            .decrypt_in_place_detached(
-                XNonce::from_slice(nonce),
+            .decrypt_inout_detached(
+                nonce.into(),
                 &self.associated,
-                &mut frame,
-                Tag::from_slice(tag),
+                frame.as_mut_slice().into(),
+                tag.into(),
             )
             .map_err(|_| SealError::Sealed)?;
         if !bool::from(self.nonce(&frame).ct_eq(nonce)) {
@@ -115,7 +112,7 @@ impl Sealer {
     }
 
     fn nonce(&self, frame: &[u8]) -> [u8; NONCE] {
-        let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(&*self.nonce_key)
+        let mut mac = Hmac::<Sha256>::new_from_slice(&*self.nonce_key)
             .expect("HMAC takes keys of any length");
         mac.update(&self.associated);
         mac.update(&(frame.len() as u64).to_be_bytes());
@@ -198,7 +195,7 @@ mod tests {
         let mut body = b"{}".to_vec();
         let tag = sealer
             .cipher
-            .encrypt_in_place_detached(XNonce::from_slice(&nonce), &sealer.associated, &mut body)
+            .encrypt_inout_detached(&nonce.into(), &sealer.associated, body.as_mut_slice().into())
             .unwrap();
         let sealed = [&[SEALED][..], &nonce, &body, &tag].concat();
         assert_eq!(sealer.open(&sealed), Err(SealError::Sealed));

@@ -2,6 +2,7 @@
 //! (TLS-ALPN-01), so port 80 is not needed.
 
 mod cache;
+mod directory;
 mod orders;
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
@@ -17,7 +18,7 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls_acme::{
     AcmeConfig, AcmeState, EventError, EventOk, OrderError, ResolvesServerCertAcme,
-    acme::{AcmeError, Problem},
+    acme::{AcmeError, HttpsRequestError, Problem},
 };
 use url::Url;
 
@@ -127,11 +128,12 @@ async fn order(
                 }
             }
             Ok(EventOk::CertCacheStore) => break,
-            Ok(EventOk::AccountCacheStore) | Err(EventError::CachedCertParse(_)) => {}
+            Ok(_) | Err(EventError::CachedCertParse(_)) => {}
             Err(EventError::Order(error)) => return Err(explain(error)),
             Err(EventError::NewCertParse(_)) => {
                 return Err("the server has sent an invalid certificate".to_owned());
             }
+            Err(error) => return Err(error.to_string()),
         }
     }
     tracing::info!("got a TLS certificate by ACME");
@@ -145,7 +147,7 @@ fn explain(error: OrderError) -> String {
         }
         OrderError::BadOrder(order) | OrderError::ProcessingTimeout(order) => order.error,
         OrderError::Acme(AcmeError::HttpRequest(error)) => {
-            return explain_request(&error.to_string());
+            return explain_request(&error);
         }
         error => return error.to_string(),
     };
@@ -156,22 +158,21 @@ fn explain(error: OrderError) -> String {
     )
 }
 
-/// The library does not export the type of this error.
-fn explain_request(error: &str) -> String {
-    if let Some((status, body)) =
-        error.strip_prefix("non 2xx http status: ").and_then(|rest| rest.split_once(' '))
-    {
-        let problem = serde_json::from_str::<String>(body)
-            .and_then(|body| serde_json::from_str::<Problem>(&body));
+fn explain_request(error: &HttpsRequestError) -> String {
+    if let HttpsRequestError::Non2xxStatus { status_code, body } = error {
+        let problem = serde_json::from_str::<Problem>(body);
         let parts = problem.into_iter().flat_map(|problem| [problem.typ, problem.detail]).flatten();
-        parts.fold(
-            format!("the ACME server refuses the request with HTTP {status}"),
+        return parts.fold(
+            format!("the ACME server refuses the request with HTTP {status_code}"),
             |text, part| format!("{text}, {part}"),
-        )
-    } else if error.contains("InvalidCertificate") {
+        );
+    }
+
+    let error = error.to_string();
+    if error.contains("InvalidCertificate") {
         format!(
             "the ACME server is not trusted: {}",
-            ca_certs::explain(error).replace("ca_file", "tls.acme_ca_file")
+            ca_certs::explain(&error).replace("ca_file", "tls.acme_ca_file")
         )
     } else {
         "the ACME server is unreachable".to_owned()

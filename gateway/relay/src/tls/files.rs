@@ -10,7 +10,6 @@ use nostr_gateway_sys::{ca_certs, clock::unix_now, pem, tasks};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::{
     Error,
-    crypto::ring,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
@@ -130,7 +129,7 @@ impl Files {
             return Err(about_chain(config, why));
         }
         let key = pem::private_key(&self.key).map_err(|why| about_key(config, why))?;
-        match CertifiedKey::from_der(chain, key, &ring::default_provider()) {
+        match CertifiedKey::from_der(chain, key, &ca_certs::crypto_provider()) {
             Ok(certificate) => Ok((certificate, validity)),
             Err(Error::InconsistentKeys(_)) => {
                 Err(about_key(config, "the key does not match the certificate"))

@@ -10,10 +10,10 @@ mod records;
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_sys::service_manager::Handover;
+use nostr_gateway_sys::{ca_certs::crypto_provider, service_manager::Handover};
 use tokio_rustls::{
     TlsAcceptor,
-    rustls::{ServerConfig, crypto::ring, server::ResolvesServerCert},
+    rustls::{ServerConfig, server::ResolvesServerCert},
 };
 
 pub use acme::acme_domains;
@@ -75,7 +75,7 @@ impl TlsPort {
         } else {
             files::start(config, health.clone()).await
         };
-        let mut server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut server = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_cert_resolver(resolver);

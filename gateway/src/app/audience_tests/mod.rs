@@ -8,7 +8,7 @@ mod model;
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::StreamExt;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::Value;
 
 use super::gateway_core::GatewayCore;
@@ -328,7 +328,7 @@ fn any_way(random: &mut StdRng, kind: Kind, is_stored: bool) -> Way {
             4..8 if client.may_use(topic) => Way::Url(client, topic),
             8 => Way::Peer(topic),
             9 => Way::Stream(topic),
-            10 => Way::Import(Some(topic).filter(|_| random.random())),
+            10 => Way::Import(random.random::<bool>().then_some(topic)),
             11 if topics == PRIVATE => Way::Marked(topic),
             12 if is_stored => Way::Share(topic),
             13 if kind == Kind::Note => Way::Approve(topic),

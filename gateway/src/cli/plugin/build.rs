@@ -213,10 +213,10 @@ fn module(messages: &str, dir: &Path) -> Result<PathBuf, CommandFailure> {
 
 /// Turns a core module into a component. The SDK has stored the world in a custom section of the module.
 fn encode(module: &[u8]) -> Result<Vec<u8>, CommandFailure> {
-    let mut encoder = ComponentEncoder::default().validate(true);
+    let mut encoder = ComponentEncoder::default();
     // `{:#}` includes the causes, which name the import or export that does not fit.
     let encoding_error = |error| CommandFailure(format!("cannot create a component: {error:#}"));
-    encoder = encoder.module(module).map_err(encoding_error)?;
+    encoder.validate(true).module(module).map_err(encoding_error)?;
     encoder.encode().map_err(encoding_error)
 }
 

@@ -45,8 +45,8 @@ pub(crate) fn answer_rows(
     target: &Reference,
 ) -> rusqlite::Result<Vec<i64>> {
     let keys = match target {
-        Reference::Id(id) => [b'e', b'E'].map(|letter| tag_key(letter, &id.to_string())),
-        Reference::Address(at) => [b'a', b'A'].map(|letter| tag_key(letter, &at.to_string())),
+        Reference::Id(id) => b"eE".map(|letter| tag_key(letter, &id.to_string())),
+        Reference::Address(at) => b"aA".map(|letter| tag_key(letter, &at.to_string())),
     };
     let mut kind_of = connection.prepare_cached("SELECT kind FROM events WHERE row = ?1")?;
     let mut rows = BTreeSet::new();

@@ -23,7 +23,7 @@ impl Aside {
             return Ok(None);
         }
         let mut select = self.0.prepare(&format!("SELECT * FROM {table}"))?;
-        let mut columns = Vec::from_iter(select.column_names().into_iter().map(str::to_owned));
+        let mut columns = Vec::from_iter(select.column_names().map(str::to_owned));
         columns.retain(|column| column != ROW_NUMBER);
         let rows =
             select.query_map([], |row| columns.iter().map(|name| row.get(&**name)).collect())?;

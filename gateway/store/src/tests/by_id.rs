@@ -6,7 +6,7 @@ use std::{
 };
 
 use nostr_gateway_protocol::hex;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::*;
 

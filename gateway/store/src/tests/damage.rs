@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, fs, ops::ControlFlow};
 
-use rand::{Rng, RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, RngExt, SeedableRng, rngs::StdRng};
 use tempfile::TempDir;
 
 use super::*;

@@ -284,7 +284,7 @@ unsafe fn put(
 mod tests {
     use std::{cell::Cell, fs, path::Path};
 
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
     use rusqlite::{OpenFlags, TransactionBehavior::Immediate};
 
     use super::*;

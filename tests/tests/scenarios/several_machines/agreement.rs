@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use nostr_gateway_tests::{Gateway, RawClient, ReferenceRelay, events, free_port, poll_until};
 use nostr_sdk::{Event, Keys};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::json;
 
 use super::{

@@ -24,7 +24,7 @@ pub type Neighbors = Option<Vec<([u8; 32], Vec<u8>)>>;
 
 /// Sends a message and ends the stream. Returns its size in bytes.
 pub async fn write(send: &mut SendStream, message: &impl Serialize) -> Result<usize, WireError> {
-    let bytes = postcard::to_stdvec(message).map_err(failure)?;
+    let bytes = postcard::to_vec(message).map_err(failure)?;
     send.write_all(&bytes).await.map_err(failure)?;
     send.finish().map_err(failure)?;
     Ok(bytes.len())

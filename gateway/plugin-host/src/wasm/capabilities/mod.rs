@@ -160,7 +160,7 @@ impl Shared {
         }
         // A link could lead anywhere.
         let is_folder = |data: &PathBuf| {
-            folder != "" && data.symlink_metadata().is_ok_and(|found| found.is_dir())
+            !folder.is_empty() && data.symlink_metadata().is_ok_and(|found| found.is_dir())
         };
         Ok(Self {
             log,

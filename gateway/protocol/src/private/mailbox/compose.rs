@@ -138,7 +138,7 @@ impl Mailbox {
         let report = progress.report.as_ref();
 
         // The head of a mailbox that is turned off says nothing about rosters.
-        let epochs = Some(&self.situation.epochs).filter(|_| !self.is_turning_off());
+        let epochs = (!self.is_turning_off()).then_some(&self.situation.epochs);
         let newest_header = epochs.and_then(|epochs| self.newest_header(epochs));
         let position = report.map(|report| &report.roster);
         let message = epochs.and_then(|epochs| epochs.message_for(member, position));

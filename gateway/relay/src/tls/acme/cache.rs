@@ -11,15 +11,14 @@ use data_encoding::BASE64URL_NOPAD;
 use nostr_gateway_sys::{backoff::Backoff, clock::unix_now, files, pem, tasks};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_rustls::rustls::{
     ClientConfig, crypto::ring::sign::any_ecdsa_type, pki_types::PrivateKeyDer,
 };
-use tokio_rustls_acme::{AccountCache, CertCache, acme::Directory};
+use tokio_rustls_acme::{AccountCache, CertCache};
 
-use super::{TlsHealth, explain, orders::Orders};
+use super::{TlsHealth, directory, orders::Orders};
 
-const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
@@ -145,13 +144,7 @@ impl Cache {
     /// Waits until the server answers. These attempts are no orders, so they do not count against its limits.
     async fn wait_for_server(&self) {
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
-        loop {
-            let directory = Directory::discover(&self.client, &self.directory);
-            let why = match timeout(DIRECTORY_TIMEOUT, directory).await {
-                Ok(Ok(_)) => break,
-                Ok(Err(error)) => explain(error.into()),
-                Err(_) => "the ACME server does not answer".to_owned(),
-            };
+        while let Err(why) = directory::check(&self.client, &self.directory).await {
             self.report(&format!("{why}; retrying")).await;
             sleep(backoff.next_delay()).await;
         }
@@ -194,14 +187,15 @@ impl AccountCache for Cache {
 
 #[cfg(test)]
 mod tests {
-    use tokio_rustls::rustls::{RootCertStore, crypto::ring};
+    use nostr_gateway_sys::ca_certs::crypto_provider;
+    use tokio_rustls::rustls::RootCertStore;
 
     use super::*;
 
     /// With other names, an upgrade would lose the account and order a new certificate.
     #[test]
     fn files_keep_their_released_names() {
-        let client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let client = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(RootCertStore::empty())

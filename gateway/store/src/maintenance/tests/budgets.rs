@@ -9,7 +9,7 @@ use nostr_gateway_pipeline::{
     budget::{self, Account, BudgetConfig, Class, DISCARDED_ID_COST, TopicBudgetConfig},
 };
 use nostr_gateway_protocol::EventId;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 

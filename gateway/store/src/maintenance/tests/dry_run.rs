@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
 use crate::{EventSummary, KindSummaries, RetentionSettings, forecast_retention};

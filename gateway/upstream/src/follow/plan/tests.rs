@@ -1,6 +1,6 @@
 //! Tests the planner with fixed and with random relay lists of the authors.
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::*;
 use crate::follow::relay_address::AddressRules;

@@ -144,7 +144,7 @@ impl ProxyRules {
         let not_exempt = Matcher::builder()
             .all("http://proxy.invalid")
             .no(exempt_hosts(&self.exempt, |port| target.port_u16() == Some(port)))
-            .build();
+            .build_lossy();
         if is_loopback || !is_onion && not_exempt.intercept(&target).is_none() {
             return Ok(None);
         }
@@ -186,7 +186,7 @@ impl Proxy {
             Some((scheme, rest)) => format!("{scheme}://{rest}"),
             None => format!("http://{text}"),
         };
-        let intercept = Matcher::builder().all(&url).build().intercept(&any_host)?;
+        let intercept = Matcher::builder().all(&url).build_lossy().intercept(&any_host)?;
         let uri = intercept.uri();
         let (is_socks, default_port) = match uri.scheme_str()? {
             "socks5" | "socks5h" => (true, 1_080),

@@ -20,8 +20,8 @@ const feeds = [0, 1, 2].map(() =>
 const topic = new Inbox();
 const reader = new WebSocket(topicUrl);
 await once(reader, "open");
-reader.on("message", (text) => {
-    const [type, , event] = JSON.parse(text);
+reader.addEventListener("message", ({ data }) => {
+    const [type, , event] = JSON.parse(data);
     if (type === "EVENT") topic.push(event);
 });
 reader.send(JSON.stringify(["REQ", "topic", {}]));

@@ -1,10 +1,6 @@
 // What the programs for Node have in common: the words that the runner knows, and waiting with an end.
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
-import { WebSocket } from "ws";
-
-// Node 20 has none of its own; both libraries take the global one.
-globalThis.WebSocket = WebSocket;
 
 /** The relay's URL. */
 export const url = process.argv[2];

@@ -2,11 +2,8 @@
 import assert from "node:assert/strict";
 import { kinds, nip44 } from "nostr-tools";
 import { finalizeEvent, generateSecretKey, getPublicKey } from "nostr-tools/pure";
-import { Relay, useWebSocketImplementation } from "nostr-tools/relay";
-import { WebSocket } from "ws";
+import { Relay } from "nostr-tools/relay";
 import { check, now, topicUrl, url } from "./harness.mjs";
-
-useWebSocketImplementation(WebSocket);
 
 // The gateway has chosen this key for its topic.
 const moderator = new Uint8Array(32).fill(7);

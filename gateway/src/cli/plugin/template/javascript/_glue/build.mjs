@@ -13,7 +13,7 @@ const modified = (file) => statSync(file, { throwIfNoEntry: false })?.mtimeMs ??
 if (readdirSync("wit", { recursive: true }).some((file) => modified(`wit/${file}`) > modified(TYPES))) {
   const { generateGuestTypes } = await import("@bytecodealliance/jco-transpile");
 
-  // componentize-qjs represents some values differently from jco.
+  // componentize-qjs represents some values differently from jco. From 0.5 on, its times would be BigInt, not numbers.
   const types = Buffer.concat(Object.values(await generateGuestTypes("wit", {})))
     .toString()
     .replace(/^\/\/\/ <reference.*\n/gm, "")

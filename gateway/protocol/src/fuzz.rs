@@ -186,16 +186,18 @@ pub fn search(input: &[u8]) {
     let Ok(text) = str::from_utf8(input) else { return };
     let mut words = String::new();
     search_words::append_words(text, &mut words);
-    assert!(words.len() <= 3 * text.len() + 1);
+    assert!(words.len() <= 12 * text.len() + 1);
     assert!(words.is_empty() || words.ends_with(' '));
-    // A search for a word must find it. Longer words are left out: their limit depends on the script.
-    let searchable = |word: &&str| word.len() <= 32 && *word != search_words::GAP;
+    // A search for a word must find it. Markers and digests cannot be typed, and longer words may be cut.
+    let searchable = |word: &&str| {
+        word.len() <= 32 && !word.starts_with(|c| matches!(c, '\u{E000}'..='\u{F8FF}'))
+    };
     for word in words.split_terminator(' ').take(100).filter(searchable) {
         let found = Search::parse(word).unwrap();
         assert_eq!(found.terms().iter().map(|term| &*term.words).collect::<Vec<_>>(), [word]);
     }
     if let Ok(search) = Search::parse(text) {
-        assert!(search.as_str().chars().count() <= search::MAX_CHARS);
+        assert!(search.as_str().len() <= search::MAX_BYTES);
         assert!(search.terms().len() <= search::MAX_TERMS);
         assert!(!search.is_condition() || search.terms().iter().any(|term| !term.excluded));
     }

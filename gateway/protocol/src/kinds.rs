@@ -25,6 +25,8 @@ pub const fn class(kind: u16) -> Class {
     }
 }
 
+/// The name and description of an author.
+pub const PROFILE: u16 = 0;
 /// The keys that an author follows (NIP-02).
 pub const FOLLOW_LIST: u16 = 3;
 /// A direct message (NIP-04).

@@ -2,21 +2,26 @@
 
 use std::hash::{Hash, Hasher};
 
-use super::search_words;
+use super::search_words::{self, LINK_END, MAX_WORD, SCHEMES};
+use crate::{EventId, PublicKey, kinds, nip19::Address, references::Reference};
 
-/// Maximum length of a search, in characters.
+/// Maximum length of a search, in characters. Of a link or an identifier, only the beginning counts.
 pub const MAX_CHARS: usize = 256;
+/// Maximum length with all of these. An invoice with several route hints fits.
+pub const MAX_BYTES: usize = 2_048;
 /// Maximum number of words and phrases in a search.
 pub const MAX_TERMS: usize = 16;
 /// Minimum length of a prefix (`word*`), because shorter ones match too many words.
 const MIN_PREFIX: usize = 3;
+/// In the value of `key:value`, this many letters and digits are an identifier.
+const MIN_IDENTIFIER: usize = 20;
 
 /// A parsed search, with its original text.
 #[derive(Clone, Debug, Eq)]
 pub struct Search {
     text: String,
     terms: Vec<Term>,
-    /// The text was longer than [`MAX_CHARS`].
+    /// The text was longer than [`MAX_CHARS`] or [`MAX_BYTES`].
     is_cut: bool,
 }
 
@@ -37,12 +42,19 @@ impl Hash for Search {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Term {
     /// Consecutive words, normalized like the texts of events. Empty if the index cannot contain them, like
-    /// an emoji or a key.
+    /// an emoji.
     pub words: String,
     /// The event must not contain it.
     pub excluded: bool,
     /// The last word is a prefix.
     pub prefix: bool,
+}
+
+impl Term {
+    /// Further phrases that satisfy it. A link is also found where it has fewer parameters.
+    pub fn alternatives(&self) -> impl Iterator<Item = String> {
+        search_words::shorter_links(&self.words).filter(|_| !self.excluded)
+    }
 }
 
 impl Search {
@@ -53,7 +65,7 @@ impl Search {
     /// When it only excludes words.
     pub fn parse(text: impl Into<String>) -> Result<Self, String> {
         let mut text = text.into();
-        let excess = text.char_indices().nth(MAX_CHARS);
+        let excess = first_excess(&text);
         if let Some((end, next)) = excess {
             // Half a word would match nothing.
             let space = text[..end + next.len_utf8()].rfind(char::is_whitespace);
@@ -69,15 +81,15 @@ impl Search {
 
     /// Treats the last word as if it ended with `*`, unless it is quoted or excluded.
     pub fn with_last_word_as_prefix(mut self) -> Self {
-        let last = pieces(&self.text).filter(|piece| term(*piece).is_some()).take(MAX_TERMS).last();
+        let last = pieces(&self.text).filter(|piece| is_condition(*piece)).take(MAX_TERMS).last();
+        // After a whole word, a single letter leaves few enough matches.
+        let is_wanted = |term: &&Term| !term.excluded && !term.words.is_empty();
+        let shortest = if self.terms.iter().filter(is_wanted).count() > 1 { 1 } else { MIN_PREFIX };
         if let Some(term) = self.terms.last_mut()
             && last.is_some_and(|piece| !piece.quoted && !piece.excluded)
         {
-            term.prefix |= term
-                .words
-                .rsplit(' ')
-                .next()
-                .is_some_and(|word| word.chars().count() >= MIN_PREFIX);
+            term.prefix |=
+                term.words.rsplit(' ').next().is_some_and(|word| word.chars().count() >= shortest);
         }
         self
     }
@@ -91,18 +103,31 @@ impl Search {
         &self.terms
     }
 
+    /// The events that it may name, if it consists of one identifier. A key names its profile.
+    pub fn named_events(&self) -> Vec<Reference> {
+        let mut conditions = pieces(&self.text).filter(|piece| is_condition(*piece));
+        let (Some(only), None) = (conditions.next(), conditions.next()) else { return Vec::new() };
+        let text = only.text.trim_prefix('@');
+
+        let profile = |author| Address { kind: kinds::PROFILE, author, identifier: String::new() };
+        let address = PublicKey::from_text(text).map(profile).or_else(|| Address::from_text(text));
+        let id = EventId::from_text(text).map(Reference::Id);
+        id.into_iter().chain(address.map(Reference::Address)).collect()
+    }
+
     /// Whether the search has any condition. It has none if it consists of extensions.
     pub fn is_condition(&self) -> bool {
         !self.terms.is_empty()
     }
 
-    /// Whether its terms have all of its text. If not, the index finds more than was asked for.
+    /// Whether it consists of ordinary words. Otherwise the index ignores a part, or an identifier may be in a kind of
+    /// event that is not indexed.
     pub fn is_whole(&self) -> bool {
         let mut words = self.text.split(|c: char| !c.is_ascii_alphanumeric());
         self.is_condition()
             && !self.is_cut
             && pieces(&self.text).count() == self.terms.len()
-            && words.all(|word| word.len() <= search_words::MAX_WORD)
+            && words.all(|word| word.len() <= MAX_WORD)
     }
 
     /// Whether a text satisfies the search, without the index. Every part must occur as it is written, apart from
@@ -116,6 +141,16 @@ impl Search {
     pub fn is_usable(&self) -> bool {
         !self.is_cut && pieces(&self.text).next().is_some()
     }
+}
+
+/// The first character beyond the limits, and its place.
+fn first_excess(text: &str) -> Option<(usize, char)> {
+    let (mut counted, mut run) = (0, 0);
+    text.char_indices().find(|(at, c)| {
+        run = if c.is_ascii_graphic() { run + 1 } else { 0 };
+        counted += usize::from(run <= MAX_WORD);
+        counted > MAX_CHARS || at + c.len_utf8() > MAX_BYTES
+    })
 }
 
 /// A word, or a phrase in quotation marks.
@@ -167,26 +202,46 @@ fn pieces(text: &str) -> impl Iterator<Item = Piece<'_>> {
     })
 }
 
+fn is_condition(piece: Piece<'_>) -> bool {
+    !piece.text.is_empty() && (piece.quoted || !is_extension(piece.text))
+}
+
 fn term(piece: Piece<'_>) -> Option<Term> {
-    if piece.text.is_empty() || (!piece.quoted && is_extension(piece.text)) {
+    if !is_condition(piece) {
         return None;
     }
+
+    // A payment request (BIP 21) is searched by its address, whatever the amount.
+    let text = match piece.text.split_once('?') {
+        Some((uri, _)) if !piece.quoted && uri.to_ascii_lowercase().starts_with("bitcoin:") => uri,
+        _ => piece.text,
+    };
     let mut words = String::new();
-    search_words::append_words(piece.text, &mut words);
-    let words = words.trim_end().to_owned();
+    search_words::append_words(text, &mut words);
+
+    // Without its end, a link also finds longer ones.
+    let words = words.trim_end().trim_suffix(LINK_END).trim_end().to_owned();
     let last = words.rsplit(' ').next().unwrap_or_default();
     let prefix = !piece.quoted && piece.text.ends_with('*') && last.chars().count() >= MIN_PREFIX;
     Some(Term { words, excluded: piece.excluded, prefix })
 }
 
-/// Whether a word is an extension (`key:value`, as in `language:en`). URLs are not.
+/// Whether a word looks like an extension of NIP-50, as `language:en` and `sort:rank:desc` do. URIs have the same form.
 fn is_extension(word: &str) -> bool {
-    word.split_once(':').is_some_and(|(key, value)| {
-        key.starts_with(|c: char| c.is_ascii_alphabetic())
-            && key.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
-            && !value.is_empty()
-            && !value.starts_with("//")
-    })
+    let Some((key, value)) = word.split_once(':') else { return false };
+    let is_key = key.starts_with(|c: char| c.is_ascii_lowercase())
+        && key.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '_' | '-'))
+        && !SCHEMES.contains(&key)
+        && !["geo", "localhost", "tel"].contains(&key);
+
+    let is_value = value.starts_with(|c: char| c.is_alphanumeric() || matches!(c, '@' | '_' | '#'))
+        && !value.contains("://");
+    let is_identifier =
+        |part: &str| part.len() >= MIN_IDENTIFIER && part.contains(|c: char| c.is_ascii_digit());
+    let has_identifier = value.split(|c: char| !c.is_ascii_alphanumeric()).any(is_identifier);
+
+    // Extensions name people, as in `by:npub1…`, but no other identifiers.
+    is_key && is_value && (!has_identifier || PublicKey::from_text(value).is_some())
 }
 
 #[cfg(test)]
@@ -216,11 +271,49 @@ mod tests {
     #[test]
     fn extensions_are_ignored_and_urls_are_not() {
         assert_eq!(terms("cats language:en domain:x.example sort:top"), ["cats"]);
-        assert_eq!(terms("https://a.example/b?c=d"), ["a example b"]);
-        assert_eq!(terms("10:30"), ["10 30"]);
+        assert_eq!(terms("https://a.example/b"), ["a example b"]);
+        let npub = PublicKey([7; 32]).npub();
+        for extension in [
+            "nsfw:false",
+            "-include:spam",
+            "sort:rank:desc",
+            "from:@ann",
+            "site:a.example/b",
+            &format!("by:{npub}"),
+        ] {
+            assert_eq!(terms(&format!("cats {extension}")), ["cats"], "{extension}");
+        }
+        for text in [
+            &format!("nostr:{npub}"),
+            "nostr:npub1short",
+            "lightning:ann@pay.example",
+            "bitcoin:bc1qexample",
+            "litecoin:ltc1qg42tkwuuxefutzxezdkdel39gfstuap288mfea",
+            "spotify:track:6rqhFgbbKwnb9MLmUQDhG6",
+            "magnet:?xt=urn:btih:c12fe1",
+            "wss://relay.example",
+            "source:https://a.example",
+            "relay.example:443",
+            "localhost:4869",
+            "std::vec",
+            "Re:Zero",
+            "10:30",
+        ] {
+            assert_eq!(terms(text).len(), 1, "{text}");
+        }
         assert!(!Search::parse("language:en include:spam").unwrap().is_condition());
         assert!(!Search::parse("  ").unwrap().is_condition());
         assert!(Search::parse("🔥").unwrap().is_condition(), "it finds nothing, not everything");
+    }
+
+    #[test]
+    fn the_last_word_of_a_name_is_a_prefix() {
+        for (text, is_prefix) in
+            [("der", true), ("de", false), ("derek r", true), ("-derek r", false), ("🔥 r", false)]
+        {
+            let search = Search::parse(text).unwrap().with_last_word_as_prefix();
+            assert_eq!(search.terms().last().unwrap().prefix, is_prefix, "{text}");
+        }
     }
 
     #[test]
@@ -229,6 +322,9 @@ mod tests {
         assert_eq!(Search::parse("é".repeat(257)), Search::parse("é".repeat(256)));
         assert!(Search::parse("a ".repeat(16)).is_ok());
         assert_eq!(Search::parse("a ".repeat(17)).unwrap().terms().len(), 16);
+        let invoice = format!("cats lnbc1{}", "q7".repeat(600));
+        assert_eq!(Search::parse(&invoice).unwrap().as_str(), invoice);
+        assert_eq!(Search::parse("a/".repeat(5_000)).unwrap().as_str().len(), MAX_BYTES);
         assert!(Search::parse("-spam").is_err());
         assert!(Search::parse("-spam language:en").is_err());
     }

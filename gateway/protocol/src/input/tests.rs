@@ -159,7 +159,7 @@ fn a_search_without_the_index_takes_every_part_literally() {
         ("\"cats black\"", true, false),
         ("cats -pay", true, false),
         ("東京", true, true),
-        ("bitcoin:bc1qexample", false, true),
+        ("bitcoin:bc1qexample", true, true),
         ("cats language:en", false, false),
         (&format!("\"bitcoin:{}\"", "q7".repeat(20)), false, false),
         ("", false, false),

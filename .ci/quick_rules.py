@@ -22,9 +22,9 @@ GOSSIP = """ask_* budgets conversations costs *discovery end_to_end expired_vers
     removals::* rooms several_machines::* sync* timing::sync timing::unread_neighbor topic_links"""
 PLUGINS = "*plugin* community hiding upstream_waiting"
 RELAY = """access auth bad_messages client_quirks count hosting_friends lifecycle management negentropy page personal_events
-    phone proxies rate_limits read_access relay* rooms search setups sharing timing::fair_queries tls"""
+    phone proxies rate_limits read_access relay* rooms search* setups sharing timing::fair_queries tls"""
 STORE = """budgets count damage deletion disk expired_versions full_disk hiding kill negentropy obsolete_copies power
-    read_access relay removals::* *retention *search *tools_* upgrade"""
+    read_access relay removals::* *retention *search* *tools_* upgrade"""
 UPSTREAM = "*bridge_* conversations end_to_end follow mailbox::relays outbox sending timeline tools_sync upstream_*"
 
 # The first rule that matches a file applies.

@@ -119,6 +119,7 @@ mod room_events;
 mod rooms;
 mod rule_inputs;
 mod search;
+mod search_results;
 mod secrets;
 mod sending;
 mod service;

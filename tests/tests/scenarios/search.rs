@@ -47,10 +47,10 @@ async fn notes_are_found_by_their_words() {
     find(&mut client, "zoe stripes", 1).await;
     find(&mut client, "okapis", 1).await;
     find(&mut client, "giraffes", 0).await;
-    // The limit applies after ranking, and other filter conditions apply, too.
+    // The limit takes the newest matches, and other filter conditions apply, too.
     let filter =
         json!({"search": "zebras", "limit": 1, "kinds": [1], "authors": [keys.public_key()]});
-    assert_eq!(client.req("one", std::slice::from_ref(&filter)).await, found[..1]);
+    assert_eq!(client.req("one", std::slice::from_ref(&filter)).await, found[1..]);
     assert!(client.req("none", &[json!({"search": "zebras", "kinds": [0]})]).await.is_empty());
     // A subscription with search words gets no live events; one with only extensions does.
     client.req("words", &[json!({"search": "zebras"})]).await;

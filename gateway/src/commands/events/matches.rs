@@ -59,7 +59,7 @@ impl MatchPager {
         }
     }
 
-    /// Whether it uses the search index. Then the best matches are returned, not all.
+    /// Whether it uses the search index. Then one page is returned, not all matches.
     pub fn is_search(&self) -> bool {
         self.filter.words().is_some()
     }

@@ -23,8 +23,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scan {
-    /// A NIP-01 filter, e.g. '{"kinds":[1],"limit":20}'. With "search", the best matches come first, at most
-    /// 500
+    /// A NIP-01 filter, e.g. '{"kinds":[1],"limit":20}'. With "search", the newest 500 matches, with the
+    /// best first
     #[arg(value_name = "FILTER")]
     pub filter: String,
     /// Only events of this topic

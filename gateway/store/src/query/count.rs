@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     memory::{MemoryIndex, event_cache::EventRow},
+    search::Search,
     tag_index::TagIndex,
 };
 
@@ -93,5 +94,8 @@ pub(super) fn run(
             Err(QueryEnd::Failed(error)) => return Err(error),
         }
     }
-    Ok(Count { count, approximate: false, hll })
+
+    let has_search = filters.iter().any(|filter| filter.words().is_some());
+    let approximate = has_search && memory.search.get().is_some_and(Search::is_far_behind);
+    Ok(Count { count, approximate, hll })
 }

@@ -55,8 +55,16 @@ impl<'q> Matches<'q> {
         stop: &impl QueryLimits,
     ) -> Result<Self, QueryEnd> {
         let Wanted { events, text, in_order, now, scan_budget } = wanted;
-        let planner =
-            Planner { connection, memory, tags, conditions, wanted: events, in_order, scan_budget };
+        let planner = Planner {
+            connection,
+            memory,
+            tags,
+            conditions,
+            viewer,
+            wanted: events,
+            in_order,
+            scan_budget,
+        };
         let ids = if in_order { Some(connection.prepare_cached(ID_OF)?) } else { None };
         let mut matches = Self {
             planner,
@@ -69,6 +77,10 @@ impl<'q> Matches<'q> {
         };
         matches.choose(conditions.until, false, stop)?;
         Ok(matches)
+    }
+
+    pub const fn planner(&self) -> Planner<'q> {
+        self.planner
     }
 
     fn choose(&mut self, until: i64, again: bool, stop: &impl QueryLimits) -> Result<(), QueryEnd> {
@@ -126,11 +138,8 @@ impl<'q> Matches<'q> {
             }
             match &mut plan.source {
                 Source::Merge(merge) => merge.next_second(&mut self.second, stop)?,
-                // One at a time, because search results are not ordered by time.
-                Source::Words(words) => {
-                    let row = words.next_row(|| stop.check_time())?;
-                    self.second.extend(row.map(|row| RowPosition { created_at: 0, row }));
-                }
+                // One at a time, because they are not ordered by time.
+                Source::Ranked(profiles) => self.second.extend(profiles.next()),
                 Source::Walk(walk) => {
                     if let TimeScanStep::GaveUp(until) = walk.next_second(&mut self.second, stop)? {
                         self.choose(until, true, stop)?;

@@ -1,6 +1,6 @@
 //! A lazy merge of index ranges, newest first.
 //!
-//! There is one range for each author and kind, kind, or tag value. Ranges are read in small pages, and only
+//! There is one range for each author and kind, kind, tag value, or part of the search index. Ranges are read in small pages, and only
 //! when the known time of their newest event shows that it may be next. The merge stops when the caller has
 //! enough, so a query reads about as many rows as it returns.
 
@@ -8,7 +8,10 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use rusqlite::{CachedStatement, Connection};
 
-use super::limits::{QueryEnd, QueryLimits};
+use super::{
+    limits::{QueryEnd, QueryLimits},
+    search::SearchRanges,
+};
 use crate::{event_rows::RowPosition, tag_index::TagRanges};
 
 /// An index that one statement reads. The tag index is partly in memory.
@@ -55,6 +58,7 @@ impl Index {
 pub(super) enum RangeReader<'c> {
     Table(CachedStatement<'c>),
     Tags(TagRanges<'c>),
+    Search(SearchRanges),
 }
 
 impl<'c> RangeReader<'c> {
@@ -69,11 +73,12 @@ impl<'c> RangeReader<'c> {
         since: i64,
         stop: &impl QueryLimits,
     ) -> Result<(), QueryEnd> {
+        let size = self.scaled(range.page_size);
         match self {
             Self::Table(statement) => {
                 let RowPosition { created_at, row } = range.before;
                 let mut rows = statement.query([created_at, row, since, range.key])?;
-                while range.page.len() < range.page_size
+                while range.page.len() < size
                     && let Some(row) = rows.next()?
                 {
                     range.page.push(RowPosition { created_at: row.get(0)?, row: row.get(1)? });
@@ -81,11 +86,21 @@ impl<'c> RangeReader<'c> {
                 }
             }
             Self::Tags(tags) => {
-                range.page = tags.page(range.key, range.before, since, range.page_size)?;
+                range.page = tags.page(range.key, range.before, since, size)?;
+                range.page.iter().try_for_each(|_| stop.check_time())?;
+            }
+            Self::Search(search) => {
+                range.page = search.page(range.key, range.before, since, size)?;
                 range.page.iter().try_for_each(|_| stop.check_time())?;
             }
         }
         Ok(())
+    }
+
+    /// The size of a page that would have this size in an ordinary index. Each page of a search evaluates it
+    /// again, which takes as long as reading many matches.
+    const fn scaled(&self, size: usize) -> usize {
+        if matches!(self, Self::Search(_)) { size.saturating_mul(16) } else { size }
     }
 }
 
@@ -181,6 +196,7 @@ impl<'c> Merge<'c> {
         let sql = self.reader.as_ref().and_then(|reader| match reader {
             RangeReader::Table(statement) => statement.expanded_sql(),
             RangeReader::Tags(_) => Some(crate::tag_index::RANGE.to_owned()),
+            RangeReader::Search(_) => Some(crate::search::matches_sql(0)),
         });
         (self.heads.len(), sql)
     }
@@ -282,7 +298,7 @@ impl<'c> Merge<'c> {
             && let Some(reader) = &mut self.reader
         {
             reader.read(range, self.since, stop)?;
-            range.exhausted = range.page.len() < range.page_size;
+            range.exhausted = range.page.len() < reader.scaled(range.page_size);
             if let Some(oldest) = range.page.last() {
                 range.before = *oldest;
             }

@@ -15,6 +15,7 @@ mod merge;
 mod plan;
 mod row_filter;
 mod scan;
+mod search;
 mod second_index;
 mod select;
 mod time_scan;

@@ -5,6 +5,7 @@
 //! planner samples each index and takes the one whose sample reaches furthest back in time. All indexes yield
 //! newest first, so the plan can be changed during the scan.
 
+use nostr_gateway_pipeline::Viewer;
 use rusqlite::{Connection, OptionalExtension};
 
 use super::{
@@ -16,8 +17,8 @@ use super::{
     time_scan::TimeScan,
 };
 use crate::{
+    event_rows::RowPosition,
     memory::{MemoryIndex, newest::Bound},
-    search::Candidates,
     tag_index::TagIndex,
 };
 
@@ -38,7 +39,8 @@ pub(super) enum DrivingIndex {
 pub(super) enum Source<'q> {
     Merge(Merge<'q>),
     Walk(TimeScan<'q>),
-    Words(Candidates),
+    /// Profiles that match a search, best first.
+    Ranked(std::vec::IntoIter<RowPosition>),
 }
 
 pub(super) struct Plan<'q> {
@@ -64,6 +66,7 @@ pub(super) struct Planner<'q> {
     pub memory: &'q MemoryIndex,
     pub tags: &'q TagIndex<'q>,
     pub conditions: &'q Conditions<'q>,
+    pub viewer: &'q Viewer,
     /// How many events the caller will probably read.
     pub wanted: usize,
     /// Whether their order matters.
@@ -90,11 +93,9 @@ impl<'q> Planner<'q> {
         stop: &impl QueryLimits,
     ) -> Result<Option<Plan<'q>>, QueryEnd> {
         let window = (self.conditions.since, until);
-        // The search index yields the best match first.
-        if let Some(words) = self.conditions.filter.words() {
-            let Some(search) = self.memory.search.get() else { return Ok(None) };
-            let source = Source::Words(search.candidates(words, self.in_order)?);
-            return Ok(plan(DrivingIndex::Words, source, None));
+        if let Some(search) = self.conditions.filter.words() {
+            let source = self.search(search, window, stop)?;
+            return Ok(source.and_then(|source| plan(DrivingIndex::Words, source, None)));
         }
         if let Some(ids) = &self.conditions.filter.ids {
             let places = places_of(self.connection, ids)?;

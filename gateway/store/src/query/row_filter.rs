@@ -109,8 +109,7 @@ impl<'q> RowFilter<'q> {
         self.is_stored = driver != DrivingIndex::Words;
         self.probes.clear();
         for n in 0..self.conditions.tags.len() {
-            // Rows from the search index come without their time, which a lookup needs.
-            if driver != DrivingIndex::Words && !is_known(DrivingIndex::Tag(n)) {
+            if !is_known(DrivingIndex::Tag(n)) {
                 self.look_up(DrivingIndex::Tag(n));
             }
         }
@@ -325,12 +324,16 @@ fn text<'r>(row: &'r Row<'_>) -> rusqlite::Result<&'r str> {
 
 /// Reads an event whose row was read without its text.
 fn event_of(connection: &Connection, row: i64) -> Result<Option<VerifiedEvent>, StoreError> {
-    let mut whole = connection.prepare_cached(WITH_TEXT)?;
-    let mut rows = whole.query([row])?;
-    rows.next()?.map(|row| parse(text(row)?)).transpose()
+    json_of(connection, row)?.map(|json| parse(&json)).transpose()
 }
 
-fn parse(json: &str) -> Result<VerifiedEvent, StoreError> {
+pub(super) fn json_of(connection: &Connection, row: i64) -> Result<Option<Arc<str>>, StoreError> {
+    let mut whole = connection.prepare_cached(WITH_TEXT)?;
+    let mut rows = whole.query([row])?;
+    Ok(rows.next()?.map(text).transpose()?.map(Arc::from))
+}
+
+pub(super) fn parse(json: &str) -> Result<VerifiedEvent, StoreError> {
     VerifiedEvent::from_store(json)
         .map_err(|error| StoreError::damaged(format!("invalid event: {error}")))
 }

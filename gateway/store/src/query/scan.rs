@@ -1,4 +1,4 @@
-//! REQ: sends the matching stored events, newest first.
+//! REQ: sends the matching stored events, newest first. Those of a [search](super::search) are ranked.
 
 use std::{cell::Cell, collections::HashSet, sync::Arc};
 
@@ -12,6 +12,7 @@ use super::{
     limits::{QueryEnd, QueryLimits, RowLimit, ScanBudget},
     lookup::topic_number,
     matches::{Matches, Wanted},
+    search::RankedPage,
 };
 use crate::{
     memory::{MemoryIndex, event_cache::EventRow},
@@ -106,12 +107,19 @@ pub(super) fn run(
         let wanted = Wanted { events, text: true, in_order: true, now, scan_budget };
         let mut matches =
             Matches::new(&snapshot, memory, &tags, &conditions, viewer, wanted, stop)?;
+        let mut ranked = RankedPage::of(&matches)?;
         while left > 0 {
             let Some((row, EventRow { json: Some(json), .. })) = matches.next(stop)? else { break };
             left -= 1;
             if filters.len() == 1 || sent.insert(row) {
-                send(json)?;
+                match &mut ranked {
+                    Some(page) => page.add(row, &json, stop)?,
+                    None => send(json)?,
+                }
             }
+        }
+        for json in ranked.into_iter().flat_map(RankedPage::into_events) {
+            send(json?)?;
         }
         if left == 0 {
             let few = RowLimit::new(stop, LOOKAHEAD);

@@ -1,9 +1,12 @@
 //! Extracts the text of an event that is indexed for search.
 
 use nostr_gateway_protocol::{Event, kinds, search_words};
+use serde_json::Value;
 
 /// Limit on the indexed text of one event, in bytes. The end of longer texts is hardly ever searched for.
-const MAX_TEXT: usize = 64 << 10;
+pub(super) const MAX_TEXT: usize = 64 << 10;
+/// Limit on a name or an address of a profile as it is ranked, in bytes.
+const MAX_NAME: usize = 256;
 
 /// Where events of a kind have their text.
 #[derive(Clone, Copy)]
@@ -43,50 +46,90 @@ const fn form(kind: u16) -> Option<TextSource> {
     })
 }
 
-/// Tags with text, most important first.
-const TAGS: [&str; 6] = ["title", "name", "subject", "summary", "description", "location"];
-/// This many of them contain names and are indexed twice, to rank higher.
-const NAMES: usize = 3;
-
-/// Fields of a profile, most important first.
-const FIELDS: [&str; 7] =
-    ["name", "display_name", "displayName", "nip05", "about", "description", "title"];
-const FIELD_NAMES: usize = 3;
-
-/// Writes the words of an event to `out`, replacing its content. Returns whether there are any.
-pub(crate) fn words(event: &Event, out: &mut String) -> bool {
-    out.clear();
-    let Some(form) = form(event.kind) else { return false };
-    debug_assert!(!kinds::is_confidential(event.kind), "only public events may be indexed");
-    for (n, tag) in TAGS.iter().enumerate() {
-        for value in event.tag_values(tag) {
-            append(value, n < NAMES, out);
-        }
-    }
-    match form {
-        TextSource::Plain => append(&event.content, false, out),
-        TextSource::Profile => profile(&event.content, out),
-        TextSource::Tags => {}
-    }
-    !out.is_empty()
+pub(crate) const fn is_indexed(kind: u16) -> bool {
+    form(kind).is_some()
 }
 
-fn profile(content: &str, out: &mut String) {
-    if let Ok(serde_json::Value::Object(fields)) = serde_json::from_str(content) {
-        for (n, name) in FIELDS.iter().enumerate() {
-            if let Some(serde_json::Value::String(value)) = fields.get(*name) {
-                append(value, n < FIELD_NAMES, out);
-            }
+const TITLE_TAGS: [&str; 3] = ["title", "name", "subject"];
+const OTHER_TAGS: [&str; 3] = ["summary", "description", "location"];
+
+const NAME_FIELDS: [&str; 4] = ["name", "display_name", "displayName", "username"];
+const ADDRESS_FIELDS: [&str; 3] = ["nip05", "lud16", "website"];
+const OTHER_FIELDS: [&str; 3] = ["about", "description", "title"];
+
+/// The words of an event, each followed by a space. It is reused, to save allocations.
+#[derive(Default)]
+pub(crate) struct Text {
+    /// Those of titles and names come first.
+    pub words: String,
+    title_bytes: usize,
+    /// Only for the profile of a person.
+    pub profile: Option<Names>,
+}
+
+/// What a person is called. Each name or address is a line of words.
+pub(crate) struct Names {
+    pub names: String,
+    pub addresses: String,
+}
+
+impl Text {
+    /// Replaces it with the text of an event, of which it takes about `max_bytes`.
+    pub fn read(&mut self, event: &Event, max_bytes: usize) {
+        self.words.clear();
+        (self.title_bytes, self.profile) = (0, None);
+        let Some(form) = form(event.kind) else { return };
+        debug_assert!(!kinds::is_confidential(event.kind), "only public events may be indexed");
+
+        let json: Value = match form {
+            TextSource::Profile => serde_json::from_str(&event.content).unwrap_or_default(),
+            TextSource::Plain | TextSource::Tags => Value::Null,
+        };
+        let tags =
+            |names: [&'static str; 3]| names.into_iter().flat_map(|tag| event.tag_values(tag));
+        let content = matches!(form, TextSource::Plain).then_some(event.content.as_str());
+
+        for title in tags(TITLE_TAGS).chain(fields(&json, &NAME_FIELDS)) {
+            append(title, max_bytes, &mut self.words);
         }
+        self.title_bytes = self.words.len();
+        let others = fields(&json, &ADDRESS_FIELDS).chain(fields(&json, &OTHER_FIELDS));
+        for other in tags(OTHER_TAGS).chain(others).chain(content) {
+            append(other, max_bytes, &mut self.words);
+        }
+
+        if event.kind == kinds::PROFILE {
+            let (names, addresses) = (lines(&json, &NAME_FIELDS), lines(&json, &ADDRESS_FIELDS));
+            self.profile = Some(Names { names, addresses });
+        }
+    }
+
+    pub fn titles(&self) -> &str {
+        &self.words[..self.title_bytes]
     }
 }
 
-fn append(value: &str, twice: bool, out: &mut String) {
-    let left = MAX_TEXT.saturating_sub(out.len());
-    let value = &value[..value.floor_char_boundary(left)];
-    search_words::append_words(value, out);
-    if twice {
-        search_words::append_words(value, out);
+fn fields<'j>(json: &'j Value, names: &'j [&str]) -> impl Iterator<Item = &'j str> {
+    names.iter().filter_map(|name| json.get(name)?.as_str())
+}
+
+fn lines(json: &Value, names: &[&str]) -> String {
+    let mut lines = String::new();
+    for value in fields(json, names) {
+        append(value, lines.len() + MAX_NAME, &mut lines);
+        lines.push('\n');
+    }
+    lines
+}
+
+fn append(value: &str, max_bytes: usize, out: &mut String) {
+    let (start, left) = (out.len(), max_bytes.saturating_sub(out.len()));
+    search_words::append_words(&value[..value.floor_char_boundary(left)], out);
+
+    // Plain spelling can be ten times as long. Scripts without spaces grow by a third.
+    let limit = out.floor_char_boundary(start + 2 * left);
+    if limit < out.len() {
+        out.truncate(out[..limit].rfind(' ').map_or(0, |space| space + 1).max(start));
     }
 }
 
@@ -97,9 +140,9 @@ mod tests {
     use super::*;
 
     fn of(kind: u16, tags: &[&[&str]], content: &str) -> String {
-        let mut out = String::from("left over");
-        words(&Author::new(1).sign(1, kind, tags, content), &mut out);
-        out
+        let mut text = Text { words: "left over".to_owned(), ..Text::default() };
+        text.read(&Author::new(1).sign(1, kind, tags, content), MAX_TEXT);
+        text.words
     }
 
     #[test]
@@ -107,13 +150,13 @@ mod tests {
         assert_eq!(of(1, &[&["t", "cats"]], "Hello #cats"), "hello cats ");
         assert_eq!(
             of(0, &[], r#"{"name":"Zoë","about":"Likes cats","picture":"https://x","nip05":7}"#),
-            "zoe zoe likes cats "
+            "zoe likes cats "
         );
         assert_eq!(
             of(30_023, &[&["title", "On Cats"], &["summary", "Why"]], "They purr."),
-            "on cats on cats why they purr "
+            "on cats why they purr "
         );
-        assert_eq!(of(34_550, &[&["name", "Cats"]], "not this"), "cats cats ");
+        assert_eq!(of(34_550, &[&["name", "Cats"]], "not this"), "cats ");
     }
 
     #[test]
@@ -124,5 +167,6 @@ mod tests {
         assert_eq!(of(0, &[], "no json"), "");
         assert_eq!(of(1, &[], ""), "");
         assert!(of(1, &[], &"word ".repeat(100_000)).len() <= MAX_TEXT + 1);
+        assert!(of(1, &[], &"\u{FDFA}".repeat(100_000)).len() <= 2 * MAX_TEXT);
     }
 }

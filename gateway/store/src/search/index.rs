@@ -1,9 +1,8 @@
 //! The search index: the file `search.db` next to the database.
 //!
-//! It contains no text, only the positions of words (contentless FTS5), so it can be rebuilt from the
-//! database at any time. It is divided into parts, each for a range of the event log. So the cost of merging
-//! does not grow with the store, the frequency of a word (for bm25) is counted within one part, and parts
-//! that retention has emptied are dropped as a whole.
+//! It contains the positions of words (contentless FTS5) and the names of profiles, so it can be rebuilt from
+//! the database at any time. It is divided into [parts](super::layout). So the cost of merging does not grow
+//! with the store, and parts that retention has emptied are dropped as a whole.
 
 use std::{io, path::Path, time::Duration};
 
@@ -11,13 +10,14 @@ use nostr_gateway_pipeline::{LogEntry, Seq};
 use nostr_gateway_protocol::Event;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, params};
 
-use super::extract;
-use crate::{damage::is_corruption, sqlite};
+use super::{
+    extract::{self, MAX_TEXT, Text},
+    layout::{self, PROFILE_MARK, part_of},
+};
+use crate::{damage::is_corruption, event_rows::RowPosition, sqlite};
 
 /// Increased when the indexed words or their storage change; older files are then rebuilt.
-const FORMAT: i64 = 2;
-/// Log positions per part, as a power of two.
-const PART_BITS: u32 = 17;
+const FORMAT: i64 = 3;
 /// From this many entries at a time, merging is postponed until there is less to do, because it is a third of
 /// the work. A part then has one segment per transaction, and looking up a word in each takes microseconds.
 pub(super) const BULK: usize = 2_048;
@@ -32,12 +32,7 @@ pub(super) struct Index {
     /// Whether new entries are merged at once, and the setting of the newest part.
     merges: bool,
     applied_merges: Option<bool>,
-    text: String,
-}
-
-/// The part that contains a row.
-fn part_of(row: i64) -> i64 {
-    row >> PART_BITS
+    text: Text,
 }
 
 impl Index {
@@ -60,7 +55,11 @@ impl Index {
              CREATE TABLE state (name TEXT PRIMARY KEY, value INTEGER NOT NULL) \
                  STRICT, WITHOUT ROWID; \
              INSERT INTO state VALUES ('cursor', 0), ('instance', {instance}); \
-             CREATE TABLE parts (part INTEGER PRIMARY KEY, merged INTEGER NOT NULL) STRICT; \
+             CREATE TABLE parts (part INTEGER PRIMARY KEY, merged INTEGER NOT NULL, \
+                 newest INTEGER NOT NULL) STRICT; \
+             CREATE TABLE times (row INTEGER PRIMARY KEY, created_at INTEGER NOT NULL) STRICT; \
+             CREATE TABLE profiles (row INTEGER PRIMARY KEY, author BLOB NOT NULL, \
+                 names TEXT NOT NULL, addresses TEXT NOT NULL) STRICT; \
              PRAGMA user_version = {FORMAT}; \
              COMMIT;"
         ))?;
@@ -74,7 +73,7 @@ impl Index {
             newest_part: None,
             merges: true,
             applied_merges: None,
-            text: String::new(),
+            text: Text::default(),
         }
     }
 
@@ -121,29 +120,60 @@ impl Index {
     }
 
     fn add_all(&mut self, entries: &[LogEntry], until: Seq) -> rusqlite::Result<()> {
-        for entry in entries.iter().filter(|entry| entry.is_first()) {
-            self.add_event(entry.seq.cast_signed(), &entry.event)?;
+        let is_new = |entry: &&LogEntry| entry.is_first() && extract::is_indexed(entry.event.kind);
+        let with_position = |entry: &LogEntry| RowPosition {
+            created_at: layout::time(entry.event.created_at),
+            row: entry.seq.cast_signed(),
+        };
+        let mut events =
+            Vec::from_iter(entries.iter().filter(is_new).map(|e| (with_position(e), &*e.event)));
+
+        // FTS5 begins a new segment whenever a key is lower than the one before.
+        events.sort_unstable_by_key(|(position, _)| (part_of(position.row), *position));
+        for of_part in events.chunk_by(|(a, _), (b, _)| part_of(a.row) == part_of(b.row)) {
+            self.add_to_part(of_part)?;
         }
+
         self.connection
             .prepare_cached("UPDATE state SET value = ?1 WHERE name = 'cursor'")?
             .execute([until.cast_signed()])?;
         Ok(())
     }
 
-    fn add_event(&mut self, row: i64, event: &Event) -> rusqlite::Result<()> {
-        if !extract::words(event, &mut self.text) {
-            return Ok(());
-        }
-        let part = part_of(row);
+    /// Adds events of one part, oldest first.
+    fn add_to_part(&mut self, events: &[(RowPosition, &Event)]) -> rusqlite::Result<()> {
+        let Some((newest, _)) = events.last() else { return Ok(()) };
+        let part = part_of(newest.row);
         if self.newest_part != Some(part) {
             self.begin_part(part)?;
         }
         if self.applied_merges != Some(self.merges) {
             self.configure_merging(part)?;
         }
-        self.connection
-            .prepare_cached(&format!("INSERT INTO part_{part} (rowid, words) VALUES (?1, ?2)"))?
-            .execute(params![row, self.text])?;
+
+        let Self { connection, text, .. } = self;
+        let mut add_words = connection
+            .prepare_cached(&format!("INSERT INTO part_{part} (rowid, words) VALUES (?1, ?2)"))?;
+        let mut add_time = connection.prepare_cached("INSERT INTO times VALUES (?1, ?2)")?;
+        for (position, event) in events {
+            text.read(event, MAX_TEXT);
+            if text.words.is_empty() {
+                continue;
+            }
+            if let Some(profile) = &text.profile {
+                connection
+                    .prepare_cached("INSERT INTO profiles VALUES (?1, ?2, ?3, ?4)")?
+                    .execute((position.row, event.pubkey.0, &profile.names, &profile.addresses))?;
+                let marked = text.words.split_inclusive(' ').flat_map(|word| [PROFILE_MARK, word]);
+                text.words += &String::from_iter(marked);
+            }
+            add_words.execute(params![layout::key(part, *position), text.words])?;
+            add_time.execute([position.row, position.created_at])?;
+        }
+
+        connection
+            .prepare_cached("UPDATE parts SET newest = ?2 WHERE part = ?1 AND newest < ?2")?
+            .execute([part, newest.created_at])?;
         Ok(())
     }
 
@@ -155,12 +185,11 @@ impl Index {
             self.write_merge_settings(before, true)?;
         }
         // The words are already normalized (`protocol/search_words.rs`); the tokenizer splits at spaces.
-        // Positions are stored (detail=full, the default), because phrases and bm25 need them.
+        // Positions are stored (detail=full, the default), because phrases need them.
         self.connection.execute_batch(&format!(
             "CREATE VIRTUAL TABLE IF NOT EXISTS part_{part} USING fts5 (words, content='', \
-             contentless_delete=1, \
-             tokenize=\"unicode61 remove_diacritics 2 categories 'L* N* Co M*'\"); \
-             INSERT OR IGNORE INTO parts (part, merged) VALUES ({part}, 0);"
+             contentless_delete=1, tokenize=ascii); \
+             INSERT OR IGNORE INTO parts (part, merged, newest) VALUES ({part}, 0, 0);"
         ))?;
         self.newest_part = Some(part);
         self.applied_merges = None;
@@ -205,14 +234,20 @@ impl Index {
     }
 
     fn remove_all(&self, rows: &[i64]) -> rusqlite::Result<()> {
-        let mut known = self.connection.prepare_cached("SELECT 1 FROM parts WHERE part = ?1")?;
-        for row in rows {
-            let part = part_of(*row);
-            if known.exists([part])? {
-                self.connection
-                    .prepare_cached(&format!("DELETE FROM part_{part} WHERE rowid = ?1"))?
-                    .execute([row])?;
-            }
+        let connection = &self.connection;
+        let mut time_of =
+            connection.prepare_cached("SELECT created_at FROM times WHERE row = ?1")?;
+        for &row in rows {
+            let Some(created_at) = time_of.query_row([row], |found| found.get(0)).optional()?
+            else {
+                continue;
+            };
+            let part = part_of(row);
+            connection
+                .prepare_cached(&format!("DELETE FROM part_{part} WHERE rowid = ?1"))?
+                .execute([layout::key(part, RowPosition { created_at, row })])?;
+            connection.prepare_cached("DELETE FROM times WHERE row = ?1")?.execute([row])?;
+            connection.prepare_cached("DELETE FROM profiles WHERE row = ?1")?.execute([row])?;
         }
         Ok(())
     }
@@ -445,7 +480,7 @@ mod tests {
         assert!(!index.merge_step().unwrap(), "new entries still go to this part");
 
         // Start the next part.
-        let later: Seq = 1 << PART_BITS;
+        let later: Seq = 1 << layout::PART_BITS;
         index.add(&entries(later, 3, "later"), later + 2, false).unwrap();
         assert_eq!(number(&index, automerge), 4);
         let mut steps = 0;

@@ -5,7 +5,9 @@ mod extract;
 mod index;
 mod indexer;
 mod lag;
+mod layout;
 mod rank;
+mod reader;
 #[cfg(test)]
 mod tests;
 
@@ -27,13 +29,13 @@ use rusqlite::{Connection, OptionalExtension, ffi};
 
 use crate::damage;
 
-#[cfg(test)]
-pub(super) use extract::words;
+pub(super) use extract::{Text, is_indexed};
 pub(super) use indexer::{IndexerConfig, IndexerHandle};
 use lag::Lag;
-pub(super) use rank::Candidates;
+pub(super) use rank::Rank;
+pub(super) use reader::IndexReader;
 #[cfg(test)]
-pub(super) use rank::{PARTS, matches_sql};
+pub(super) use reader::{PARTS, PROFILE, matches_sql};
 
 /// How long a search waits until the index is open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,16 +89,16 @@ impl Search {
         }))
     }
 
-    /// The matching rows, in chunks. With `ranked`, the best come first.
-    pub fn candidates(
+    /// Opens the matches of a search, once the index has the events whose indexing was delayed.
+    pub fn reader(
         &self,
         search: &search::Search,
-        ranked: bool,
-    ) -> rusqlite::Result<Candidates> {
+        only_profiles: bool,
+    ) -> rusqlite::Result<IndexReader> {
         self.0.lag.wait_for_delayed(self.requested());
         let generation = self.0.generation.load(Ordering::Acquire);
-        let candidates = self.lend().and_then(|index| Candidates::new(index, search, ranked));
-        candidates.map_err(|error| self.0.failed(generation, error))
+        let reader = self.lend().and_then(|index| IndexReader::new(index, search, only_profiles));
+        reader.map_err(|error| self.0.failed(generation, error))
     }
 
     /// Whether a search has found the open index damaged.
@@ -116,6 +118,11 @@ impl Search {
     /// All log entries up to this position are searchable.
     pub fn cursor(&self) -> Seq {
         self.0.lag.cursor()
+    }
+
+    /// Whether it lacks so many events that it is still being built.
+    pub fn is_far_behind(&self) -> bool {
+        self.0.lag.now().0 >= indexer::FAR
     }
 
     /// The lag of the index, which can throttle the writer.

@@ -1,188 +1,125 @@
-//! Finds the rows that match a search, best first.
+//! Says how well an event fits a search.
 
-use nostr_gateway_protocol::search::{Search, Term};
-use rusqlite::{Connection, params};
+use std::cmp::Reverse;
 
-use super::PooledConnection;
+use nostr_gateway_protocol::{
+    search::{Search, Term},
+    search_words::{GAP, LINK_END},
+};
 
-/// How many of the newest matches are ranked together at first. More are read only if the other conditions of
-/// a filter leave too few of them.
-const FIRST_CHUNK: usize = 4_096;
-const MAX_CHUNK: usize = 65_536;
+use super::extract::{Names, Text};
 
-/// The parts of the index, each for more than a hundred thousand log entries.
-pub(crate) const PARTS: &str = "SELECT part FROM parts ORDER BY part";
+/// The parameters of BM25: how soon further occurrences stop counting, and how much the length does.
+const SATURATION: f32 = 1.2;
+const LENGTH_WEIGHT: f32 = 0.75;
+/// The length of a usual note, in words. It is fixed, so that a rank says nothing about other events.
+const USUAL_WORDS: f32 = 30.0;
 
-/// The newest matches below a row in one part of the index.
-pub(crate) fn matches_sql(part: i64, ranked: bool) -> String {
-    let rank = if ranked { format!("bm25(part_{part})") } else { "0.0".to_owned() };
-    // No LIMIT, because SQLite would plan a statement with a bound LIMIT again at each execution.
-    format!(
-        "SELECT rowid, {rank} FROM part_{part} WHERE part_{part} MATCH ?1 AND rowid < ?2 \
-         ORDER BY rowid DESC"
-    )
+/// The greater rank is the better one. The fields count in this order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    place: Place,
+    /// It is the profile of someone whom an owner follows.
+    is_followed: bool,
+    /// "ann" fits "Ann Lee" better than "Anna".
+    has_whole_words: bool,
+    name_bytes: Reverse<usize>,
+    /// It has the searched link itself, and not only a longer or shorter one.
+    has_whole_link: bool,
+    /// BM25, in thousandths.
+    relevance: u32,
 }
 
-/// The rows that match a search, in chunks: first the newest ones, ranked, then older ones.
-pub(crate) struct Candidates {
-    connection: PooledConnection,
-    /// The FTS5 query; `None` if nothing can match.
-    query: Option<String>,
-    /// The parts that have not been read completely, newest last.
-    parts: Vec<i64>,
-    /// Rows of the last part from here on have been returned.
-    below: i64,
-    chunk: usize,
-    ranked: bool,
-    /// The rest of a chunk; the best match is the last.
-    ready: Vec<i64>,
+/// Where an event has the words of the search.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    #[default]
+    Text,
+    /// Some are in a name, and the others in the description.
+    NameAndText,
+    PartOfName,
+    WholeName,
+    /// The search is its id or address.
+    Identifier,
 }
 
-impl Candidates {
-    /// `ranked` is whether the order matters.
-    pub(super) fn new(
-        connection: PooledConnection,
-        search: &Search,
-        ranked: bool,
-    ) -> rusqlite::Result<Self> {
-        let parts = connection
-            .prepare_cached(PARTS)?
-            .query_map([], |row| row.get(0))?
-            .collect::<rusqlite::Result<_>>()?;
-        Ok(Self {
-            query: query(search),
-            connection,
-            parts,
-            below: i64::MAX,
-            chunk: FIRST_CHUNK,
-            ranked,
-            ready: Vec::new(),
-        })
+impl Rank {
+    /// Of the event that the search names.
+    pub fn of_named() -> Self {
+        Self { place: Place::Identifier, ..Self::default() }
     }
 
-    /// The next row, best match first. Its event may have been removed. `check` is called for each row that
-    /// is read, and cancels the search with an error.
-    pub fn next_row<E: From<rusqlite::Error>>(
-        &mut self,
-        check: impl Fn() -> Result<(), E>,
-    ) -> Result<Option<i64>, E> {
-        if self.ready.is_empty() {
-            self.read_chunk(check)?;
-        }
-        Ok(self.ready.pop())
+    pub fn of_profile(search: &Search, names: &Names, is_followed: bool) -> Self {
+        let best = names.names.lines().map(|name| of_name(search, name)).max();
+
+        // A part of an address says little: many share a domain.
+        let best = if names.addresses.lines().any(|address| is_all_of(search, address)) {
+            best.max(Some(of_whole_name()))
+        } else {
+            best
+        };
+        Self { is_followed, ..best.unwrap_or_default() }
     }
 
-    fn read_chunk<E: From<rusqlite::Error>>(
-        &mut self,
-        check: impl Fn() -> Result<(), E>,
-    ) -> Result<(), E> {
-        let mut found: Vec<(f64, i64)> = Vec::new();
-        let Some(query) = &self.query else { return Ok(()) };
-        while let Some(part) = self.parts.last()
-            && found.len() < self.chunk
-        {
-            let wanted = self.chunk - found.len();
-            let before = found.len();
-            let connection: &Connection = &self.connection;
-            let mut stopped = None;
-            let goes_on = || match check() {
-                Ok(()) => true,
-                Err(stop) => {
-                    stopped = Some(stop);
-                    false
-                }
-            };
-            let part_query = PartQuery { connection, part: *part, query, ranked: self.ranked };
-            match part_query.read(self.below, wanted, goes_on, &mut found) {
-                Ok(()) => {}
-                // The part was dropped, because all its events were removed. SQLite has no code for this.
-                Err(error) if error.to_string().contains("no such table") => {}
-                Err(error) => return Err(self.connection.failed(error).into()),
-            }
-            if let Some(stop) = stopped {
-                return Err(stop);
-            }
-            match found.last() {
-                Some((_, row)) if found.len() - before == wanted => self.below = *row,
-                _ => {
-                    self.parts.pop();
-                    self.below = i64::MAX;
-                }
-            }
-        }
-        self.chunk = (self.chunk * 4).min(MAX_CHUNK);
-        if self.ranked {
-            // The best match has the lowest rank. Among equal ones, the newest comes first.
-            found.sort_unstable_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
-        }
-        self.ready.extend(found.into_iter().map(|(_, row)| row));
-        Ok(())
+    /// Adds how often the text has the words, for its length. Those of a title count twice.
+    pub fn with_relevance(self, search: &Search, text: &Text) -> Self {
+        let length = text.words.bytes().filter(|byte| *byte == b' ').count() as f32;
+        let damping = SATURATION * (1.0 - LENGTH_WEIGHT + LENGTH_WEIGHT * length / USUAL_WORDS);
+
+        let of_term = |term: &Term| {
+            let count = |words: &str| occurrences(&term.words, term.prefix, words);
+
+            // The text may be only the beginning of one that has the term.
+            let times = (count(&text.words) + count(text.titles())).max(1) as f32;
+            times / (times + damping)
+        };
+        let relevance: f32 = wanted(search).map(of_term).sum();
+
+        // One or two words are no link, even if they end one.
+        let has_whole_link = wanted(search)
+            .filter(|term| term.words.matches(' ').count() > 1)
+            .any(|term| occurrences(&format!("{} {LINK_END}", term.words), false, &text.words) > 0);
+        Self { has_whole_link, relevance: (relevance * 1_000.0) as u32, ..self }
     }
 }
 
-/// A query of one part of the index.
-struct PartQuery<'q> {
-    connection: &'q Connection,
-    part: i64,
-    query: &'q str,
-    ranked: bool,
+fn of_whole_name() -> Rank {
+    Rank { place: Place::WholeName, ..Rank::default() }
 }
 
-impl PartQuery<'_> {
-    /// Reads the newest matches below a row while `goes_on` returns true.
-    fn read(
-        &self,
-        below: i64,
-        wanted: usize,
-        mut goes_on: impl FnMut() -> bool,
-        found: &mut Vec<(f64, i64)>,
-    ) -> rusqlite::Result<()> {
-        let Self { connection, part, query, ranked } = *self;
-        let mut statement = connection.prepare_cached(&matches_sql(part, ranked))?;
-        let mut rows = statement.query(params![query, below])?;
-        for _ in 0..wanted {
-            if !goes_on() {
-                break;
-            }
-            let Some(row) = rows.next()? else { break };
-            found.push((row.get(1)?, row.get(0)?));
-        }
-        Ok(())
+fn of_name(search: &Search, name: &str) -> Rank {
+    if is_all_of(search, name) {
+        return of_whole_name();
     }
-}
 
-/// Translates a search to FTS5 syntax. Every word is quoted, so that a client cannot inject syntax.
-fn query(search: &Search) -> Option<String> {
-    let quoted = |term: &Term| {
-        let star = if term.prefix { " *" } else { "" };
-        format!("\"{}\"{star}", term.words.replace('"', "\"\""))
+    let is_in_name = |term: &Term| occurrences(&term.words, term.prefix, name) > 0;
+    let place = if wanted(search).all(is_in_name) {
+        Place::PartOfName
+    } else if wanted(search).any(is_in_name) {
+        Place::NameAndText
+    } else {
+        return Rank::default();
     };
-    let all = |excluded: bool, between: &str| {
-        let terms = search.terms().iter();
-        let terms = terms.filter(|term| term.excluded == excluded && !term.words.is_empty());
-        terms.map(quoted).collect::<Vec<_>>().join(between)
-    };
-    let (wanted, unwanted) = (all(false, " AND "), all(true, " OR "));
-    match (wanted.is_empty(), unwanted.is_empty()) {
-        (true, _) => None,
-        (false, true) => Some(wanted),
-        (false, false) => Some(format!("({wanted}) NOT ({unwanted})")),
-    }
+    let has_whole_words = wanted(search).all(|term| occurrences(&term.words, false, name) > 0);
+    Rank { place, has_whole_words, name_bytes: Reverse(name.len()), ..Rank::default() }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn wanted(search: &Search) -> impl Iterator<Item = &Term> {
+    search.terms().iter().filter(|term| !term.excluded && !term.words.is_empty())
+}
 
-    #[test]
-    fn client_input_is_quoted() {
-        let ask = |text: &str| query(&Search::parse(text).unwrap());
-        assert_eq!(ask("a OR b*").as_deref(), Some(r#""a" AND "or" AND "b""#));
-        assert_eq!(
-            ask(r#"nost* "b c" -d -"e f" (x):NEAR"#).as_deref(),
-            Some(r#"("nost" * AND "b c" AND "x near") NOT ("d" OR "e f")"#)
-        );
-        assert_eq!(ask("🔥 -x"), None);
-        assert_eq!(ask("🔥 fire").as_deref(), Some(r#""fire""#));
-    }
+/// Whether the search has these words, and no others.
+fn is_all_of(search: &Search, words: &str) -> bool {
+    let searched = wanted(search).flat_map(|term| term.words.split(' '));
+    let is_word = |word: &&str| ![GAP, LINK_END].contains(word);
+    searched.filter(is_word).eq(words.split_terminator(' ').filter(is_word))
+}
+
+/// How often a phrase is in words that are each followed by a space.
+fn occurrences(phrase: &str, is_prefix: bool, words: &str) -> usize {
+    let is_whole = |(at, _): &(usize, &str)| {
+        (*at == 0 || words[..*at].ends_with(' '))
+            && (is_prefix || words[at + phrase.len()..].starts_with(' '))
+    };
+    words.match_indices(phrase).filter(is_whole).count()
 }

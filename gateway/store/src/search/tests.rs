@@ -8,14 +8,18 @@ use std::{
 
 use nostr_gateway_pipeline::problems::ProblemSource;
 use nostr_gateway_pipeline::{
-    Audience, EventReader, EventWriter, Placement, Scope, StoreError, Write, metrics::Metrics,
+    Audience, EventReader, EventWriter, LogEntry, Placement, Reach, Scope, StoreError, Write,
+    metrics::Metrics,
 };
-use nostr_gateway_protocol::{Event, VerifiedEvent, test_events::Author};
+use nostr_gateway_protocol::{Event, Filter, VerifiedEvent, test_events::Author};
 use nostr_gateway_sys::tasks;
 
 use super::*;
 use crate::{
     StorageConfig, Store, StoreSetup,
+    event_rows::RowPosition,
+    memory::MemoryIndex,
+    query,
     tests::{client, try_to_query, write_all},
 };
 
@@ -93,7 +97,7 @@ async fn words_phrases_exclusions_and_prefixes() {
         ("fox*", &[quick_brown, brown_quick, link]),
         ("fox language:en domain:x.example", &[quick_brown, brown_quick]),
         ("uber gruße", &[german]),
-        ("GRÜSSE", &[]),
+        ("GRÜSSE", &[german]),
         ("Fuchse", &[german]),
         ("狐", &[japanese]),
         ("日本", &[japanese]),
@@ -141,7 +145,7 @@ async fn words_of_other_scripts_are_found() {
 }
 
 #[tokio::test]
-async fn the_limit_applies_after_ranking() {
+async fn the_newest_matches_are_ranked() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir).await;
     let author = Author::new(1);
@@ -158,8 +162,10 @@ async fn the_limit_applies_after_ranking() {
     indexed(&store).await;
     let ranked = [texts[1].clone(), texts[2].clone(), texts[0].clone()];
     assert_eq!(find(&store, "gateway").await, ranked);
+    let found = scan(&store, r#"{"search":"gateway","limit":2}"#).await.unwrap();
+    assert_eq!(Vec::from_iter(found.into_iter().map(|event| event.content)), ranked[..2]);
     let found = scan(&store, r#"{"search":"gateway","limit":1}"#).await.unwrap();
-    assert_eq!(found[0].content, texts[1]);
+    assert_eq!(found[0].content, texts[2]);
     // The other conditions also apply, and events that they exclude do not count for the limit.
     let found = scan(&store, r#"{"search":"gateway","until":1,"limit":1}"#).await.unwrap();
     assert_eq!(found[0].content, texts[0]);
@@ -393,7 +399,75 @@ fn a_search_right_after_the_start_waits_for_the_index() {
         .unwrap()
     };
     let words = search::Search::parse("anything").unwrap();
-    let mut found = search.candidates(&words, true).unwrap();
-    assert_eq!(found.next_row(|| Ok::<_, rusqlite::Error>(())).unwrap(), None);
+    assert_eq!(search.reader(&words, false).unwrap().parts(), []);
     follower.join().unwrap();
+}
+
+/// Old events arrive late, so the parts of the index overlap in time.
+#[test]
+fn each_part_yields_its_matches_by_time() {
+    const BORDER: i64 = 1 << layout::PART_BITS;
+    let at = |created_at, row| RowPosition { created_at, row };
+    let first = [at(7, BORDER - 1), at(7, BORDER - 3), at(2, BORDER - 2)];
+    let second = [at(9, BORDER + 2), at(7, BORDER), at(0, BORDER + 1)];
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut index = index::Index::open(&path(dir.path()), 1, 0).unwrap();
+    let mut entries = Vec::from_iter(first.iter().chain(&second).map(|place| LogEntry {
+        seq: place.row as u64,
+        event: Author::new(1).verified(place.created_at as u64, 1, &[], "word").shared().clone(),
+        topic: None,
+        reach: Reach::first(Audience::Public),
+        origin: "client".into(),
+    }));
+    entries.sort_by_key(|entry| entry.seq);
+    index.add(&entries, BORDER as u64 + 2, false).unwrap();
+
+    let search = Search::new(path(dir.path()));
+    search.0.generation.fetch_add(1, Ordering::AcqRel);
+    let reader = search.reader(&search::Search::parse("word").unwrap(), false).unwrap();
+    assert_eq!(reader.parts(), [(0, 7), (1, 9)]);
+    let end = at(i64::MAX, i64::MAX);
+    for (part, before, since, expected) in [
+        (0, end, 0, &first[..]),
+        (1, end, 0, &second),
+        (0, at(7, i64::MAX), 7, &first[..2]),
+        (1, at(7, i64::MAX), 1, &second[1..2]),
+        (0, first[0], 0, &first[1..]),
+        (1, second[1], 0, &second[2..]),
+        (1, end, i64::MAX, &[]),
+    ] {
+        assert_eq!(reader.page(part, before, since, 9).unwrap(), expected, "{before:?} {since}");
+    }
+
+    index.remove(&[first[0].row, second[1].row]).unwrap();
+    assert_eq!(reader.page(0, end, 0, 9).unwrap(), first[1..]);
+    assert_eq!(reader.page(1, end, 0, 9).unwrap(), [second[0], second[2]]);
+}
+
+#[tokio::test]
+async fn a_count_is_approximate_while_the_index_is_built() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    write(&store, &[Author::new(1).verified(1, 1, &[], "word")]).await;
+    indexed(&store).await;
+    store.close().await;
+
+    // Its thread has ended, so nothing else changes the lag.
+    let search = Search::new(path(dir.path()));
+    search.0.generation.fetch_add(1, Ordering::AcqRel);
+    let memory = MemoryIndex::default();
+    memory.search.set(search.clone()).unwrap();
+    let database = crate::open::reader(&dir.path().join("gateway.db")).unwrap();
+    let count = |filter: &str| {
+        let filters = [Filter::parse(filter).unwrap()];
+        let viewer = Default::default();
+        let counted = query::count(&database, &memory, &filters, &Scope::All, &viewer, || false);
+        counted.map(|counted| (counted.count, counted.approximate)).unwrap()
+    };
+
+    assert_eq!(count(r#"{"search":"word"}"#), (1, false));
+    search.lag().reached(1, 1 + indexer::FAR);
+    assert_eq!(count(r#"{"search":"word"}"#), (1, true));
+    assert_eq!(count("{}"), (1, false));
 }

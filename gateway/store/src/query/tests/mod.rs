@@ -126,8 +126,8 @@ impl World {
         let stop = TimeAndRowLimit::new(|| false, None, u64::MAX);
         let mut found: Vec<_> = filters.iter().map(|f| self.naive(f, scope, viewer)).collect();
         if filters[0].words().is_some() {
-            // The best matches come first, and only the index knows their order. A limit applies to this
-            // order.
+            // Only the search knows the order of its matches.
+            let newest_first = found[0].clone();
             let all = Filter { limit: None, ..filters[0].clone() };
             let (ranked, _) = asked.scan(&[all])?;
             let mut sorted = ranked.clone();
@@ -138,6 +138,13 @@ impl World {
             let by_rank: Vec<_> =
                 ranked.iter().map(|json| found[0][sorted.binary_search(json).unwrap()]).collect();
             found[0] = by_rank;
+
+            // A limit takes the best profiles, but the newest of other events.
+            if !super::search::is_for_profiles(&filters[0]) {
+                let limit = filters[0].limit.map_or(usize::MAX, |l| usize::try_from(l).unwrap());
+                let page = HashSet::<_>::from_iter(newest_first.iter().take(limit).map(|e| e.id));
+                found[0].sort_by_key(|event| !page.contains(&event.id));
+            }
         }
 
         // One filter finds no event twice, and hashing is slow in a debug build.

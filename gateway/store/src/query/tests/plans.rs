@@ -222,6 +222,7 @@ fn plans() -> String {
             memory: &store.memory,
             tags: &tags,
             conditions: &conditions,
+            viewer: &Default::default(),
             wanted: filter.limit.map_or(500, |limit| usize::try_from(limit).unwrap()),
             in_order: true,
             scan_budget: ScanBudget::USUAL,
@@ -231,9 +232,10 @@ fn plans() -> String {
             let stop = TimeAndRowLimit::new(|| false, None, u64::MAX);
             let plan = planner.plan(conditions.until, again, &stop).unwrap().unwrap();
             let (asked, (ranges, sql)) = match &plan.source {
+                Source::Merge(merge) if filter.words().is_some() => (&words, merge.describe()),
                 Source::Merge(merge) => (&connection, merge.describe()),
                 Source::Walk(walk) => (&connection, (1, walk.describe())),
-                Source::Words(_) => (&words, (1, Some(search::matches_sql(0, true)))),
+                Source::Ranked(_) => (&words, (1, Some(search::matches_sql(0)))),
             };
             let when = if again { "if given up: " } else { "" };
             let what = match ranges {
@@ -258,8 +260,8 @@ fn plans() -> String {
         tell(&connection, name, sql);
     }
     tell(&words, "search: the parts of the index", search::PARTS);
-    tell(&words, "search: ranked", &search::matches_sql(0, true));
-    tell(&words, "search: to be counted", &search::matches_sql(0, false));
+    tell(&words, "search: the names of a profile", search::PROFILE);
+    tell(&connection, "search: a named event", super::super::search::TIME_AND_KIND);
     text
 }
 

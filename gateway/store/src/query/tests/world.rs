@@ -236,9 +236,10 @@ impl World {
             .map(|id| {
                 let (event, mut topics) = written.remove(&EventId(id.unwrap())).unwrap();
                 let public = topics.remove("") || topics.contains("x");
-                let mut text = String::new();
-                crate::search::words(&event, &mut text);
-                let words = format!(" {} ", Vec::from_iter(text.split_whitespace()).join(" "));
+                let mut text = crate::search::Text::default();
+                text.read(&event, 1 << 20);
+                let words =
+                    format!(" {} ", Vec::from_iter(text.words.split_whitespace()).join(" "));
                 Held { event, topics, private: !public, words }
             })
             .collect();

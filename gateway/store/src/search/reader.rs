@@ -1,0 +1,136 @@
+//! Reads the matches of a search from the index, newest first in each part.
+
+use nostr_gateway_protocol::{
+    PublicKey,
+    search::{Search, Term},
+};
+use rusqlite::{OptionalExtension, params};
+
+use super::{
+    PooledConnection,
+    extract::Names,
+    layout::{self, PROFILE_MARK},
+};
+use crate::event_rows::RowPosition;
+
+pub(crate) const PARTS: &str = "SELECT part, newest FROM parts";
+pub(crate) const PROFILE: &str = "SELECT author, names, addresses FROM profiles WHERE row = ?1";
+
+/// The matches between two keys in one part.
+pub(crate) fn matches_sql(part: i64) -> String {
+    // No LIMIT, because SQLite would plan a statement with a bound LIMIT again at each execution.
+    format!(
+        "SELECT rowid FROM part_{part} WHERE part_{part} MATCH ?1 AND rowid >= ?2 AND rowid < ?3 \
+         ORDER BY rowid DESC"
+    )
+}
+
+/// The matches of one search. Their events may have been removed.
+pub(crate) struct IndexReader {
+    connection: PooledConnection,
+    /// In the syntax of FTS5.
+    query: String,
+    /// Each part with the time of its newest event; none if nothing can match.
+    parts: Vec<(i64, i64)>,
+}
+
+impl IndexReader {
+    pub(super) fn new(
+        connection: PooledConnection,
+        search: &Search,
+        only_profiles: bool,
+    ) -> rusqlite::Result<Self> {
+        let Some(query) = query(search, only_profiles) else {
+            return Ok(Self { connection, query: String::new(), parts: Vec::new() });
+        };
+        let parts = connection
+            .prepare_cached(PARTS)?
+            .query_map([], |row| row.try_into())?
+            .collect::<rusqlite::Result<_>>()?;
+        Ok(Self { connection, query, parts })
+    }
+
+    /// Each part, with the time of its newest event.
+    pub fn parts(&self) -> &[(i64, i64)] {
+        &self.parts
+    }
+
+    /// Up to `size` matches of a part that come before a position, newest first.
+    pub fn page(
+        &self,
+        part: i64,
+        before: RowPosition,
+        since: i64,
+        size: usize,
+    ) -> rusqlite::Result<Vec<RowPosition>> {
+        // What was indexed since the parts were read must not come out of order.
+        let newest = self.parts.iter().find(|(of, _)| *of == part).map_or(0, |(_, at)| *at);
+        let before = before.min(RowPosition { created_at: newest, row: i64::MAX });
+        let first = RowPosition { created_at: since, row: 0 };
+        let keys = params![self.query, layout::key(part, first), layout::key(part, before)];
+
+        let read = || -> rusqlite::Result<Vec<RowPosition>> {
+            let mut statement = self.connection.prepare_cached(&matches_sql(part))?;
+            let found = statement.query_map(keys, |row| Ok(layout::position(part, row.get(0)?)))?;
+            found.take(size).collect()
+        };
+        match read() {
+            // The part was dropped, because all its events were removed. SQLite has no code for this.
+            Err(error) if error.to_string().contains("no such table") => Ok(Vec::new()),
+            found => found.map_err(|error| self.connection.failed(error)),
+        }
+    }
+
+    /// The author and the names of a profile.
+    pub fn profile(&self, row: i64) -> rusqlite::Result<Option<(PublicKey, Names)>> {
+        let read = || {
+            self.connection.prepare_cached(PROFILE)?.query_row([row], |found| {
+                let names = Names { names: found.get(1)?, addresses: found.get(2)? };
+                Ok((PublicKey(found.get(0)?), names))
+            })
+        };
+        read().optional().map_err(|error| self.connection.failed(error))
+    }
+}
+
+/// Translates a search to FTS5 syntax. Every word is quoted, so that a client cannot inject syntax.
+fn query(search: &Search, only_profiles: bool) -> Option<String> {
+    let mark = if only_profiles { PROFILE_MARK } else { "" };
+    let phrase = |words: &str| {
+        format!("\"{mark}{}\"", words.replace('"', "\"\"").replace(' ', &format!(" {mark}")))
+    };
+    let quoted = |term: &Term| {
+        let whole = phrase(&term.words) + if term.prefix { " *" } else { "" };
+        let others =
+            String::from_iter(term.alternatives().map(|words| format!(" OR {}", phrase(&words))));
+        if others.is_empty() { whole } else { format!("({whole}{others})") }
+    };
+    let all = |excluded: bool, between: &str| {
+        let terms = search.terms().iter();
+        let terms = terms.filter(|term| term.excluded == excluded && !term.words.is_empty());
+        terms.map(quoted).collect::<Vec<_>>().join(between)
+    };
+    let (wanted, unwanted) = (all(false, " AND "), all(true, " OR "));
+    match (wanted.is_empty(), unwanted.is_empty()) {
+        (true, _) => None,
+        (false, true) => Some(wanted),
+        (false, false) => Some(format!("({wanted}) NOT ({unwanted})")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_input_is_quoted() {
+        let ask = |text: &str| query(&Search::parse(text).unwrap(), false);
+        assert_eq!(ask("a OR b*").as_deref(), Some(r#""a" AND "or" AND "b""#));
+        assert_eq!(
+            ask(r#"nost* "b c" -d -"e f" (x):NEAR"#).as_deref(),
+            Some(r#"("nost" * AND "b c" AND "x near") NOT ("d" OR "e f")"#)
+        );
+        assert_eq!(ask("🔥 -x"), None);
+        assert_eq!(ask("🔥 fire").as_deref(), Some(r#""fire""#));
+    }
+}

@@ -160,6 +160,18 @@ await check("older notes and search", async () => {
     await page.getByLabel("Search notes").fill("aardvark");
     await press(page, "Search");
     await sees(page, "Found 1.");
+
+    // More than a page of matches, and the page ends within a second.
+    const later = { created_at: created_at + 1 };
+    for (let n = 65; n < 120; n++) await first.publish(eve, { content: `number ${n}`, ...later }, "many");
+    await page.getByLabel("Search notes").fill("number");
+    await press(page, "Search");
+    await sees(page, "There may be older ones.");
+    const matches = await page.locator(".content").allTextContents();
+    await press(page, "Older notes");
+    await sees(page, "Found 20 more.");
+    matches.push(...(await page.locator(".content").allTextContents()));
+    assert.deepEqual([matches.length, new Set(matches).size], [120, 120]);
 });
 
 await check("hide and mute", async () => {

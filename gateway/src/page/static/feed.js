@@ -110,10 +110,26 @@ export function feed(events, signal, options = {}) {
 
 	/** @returns {NostrEvent[]} Nothing waits in a search. */
 	function takeMatches() {
-		shown = notes.events().sort(options.compareMatches ?? (() => 0));
-		notes.drop(shown.splice(FOUND_NOTES).map(({ id }) => id));
-		hasOlder = false;
+		const skipped = new Set(pages[pages.length - 1].skipped);
+		shown = notes.events().filter(({ id }) => !skipped.has(id));
+		shown.sort(options.compareMatches ?? (() => 0));
+		hasOlder = shown.length >= FOUND_NOTES;
 		return [];
+	}
+
+	/** @returns {Page} */
+	function olderNotes() {
+		const [page, until] = [pages[pages.length - 1], shown.at(-1)?.created_at];
+		const ofLastSecond = shown.filter((event) => event.created_at === until).map(({ id }) => id);
+		return { until, skipped: page.until === until ? [...page.skipped, ...ofLastSecond] : ofLastSecond };
+	}
+
+	/** @returns {Page} It begins where the first of the filters has ended. Others may have reached further back. */
+	function olderMatches() {
+		const until = [...shown].sort(newestFirst)[FOUND_NOTES - 1].created_at;
+		const passed = new Set(notes.events().flatMap(({ id, created_at }) => (created_at > until ? [id] : [])));
+		const seen = [...pages[pages.length - 1].skipped, ...shown.map(({ id }) => id)];
+		return { until, skipped: seen.filter((id) => !passed.has(id)) };
 	}
 
 	/** @param {NostrEvent[]} waiting */
@@ -125,7 +141,8 @@ export function feed(events, signal, options = {}) {
 	}
 
 	function summary() {
-		if (search && shown.length === FOUND_NOTES) return `The best ${FOUND_NOTES} matches.`;
+		if (search && hasOlder) return "The best of these matches come first. There may be older ones.";
+		if (search && pages.length > 1) return `Found ${elements.size} more.`;
 		if (search && elements.size === 0)
 			return "Found nothing. It finds whole words; with a star, like cat*, also longer ones.";
 		if (search) return `Found ${elements.size}.`;
@@ -156,9 +173,12 @@ export function feed(events, signal, options = {}) {
 	}
 
 	function currentFilters() {
-		if (search) return (searchFilters ?? filters)().map((filter) => ({ ...filter, search, limit: FOUND_NOTES }));
-
 		const { until, skipped } = pages[pages.length - 1];
+		if (search) {
+			const limit = FOUND_NOTES + skipped.length;
+			return (searchFilters ?? filters)().map((filter) => ({ ...filter, search, until, limit }));
+		}
+
 		const range = { until, limit: PAGE_NOTES + 1 + skipped.length };
 		const page = filters().map((filter) => ({ kinds: [...NOTE_KINDS, ...CARD_KINDS], ...filter, ...range }));
 
@@ -199,12 +219,8 @@ export function feed(events, signal, options = {}) {
 		resume();
 	}
 
-	const older = button("Older notes", () => {
-		const [page, until] = [pages[pages.length - 1], shown.at(-1)?.created_at];
-		const ofLastSecond = shown.filter((event) => event.created_at === until).map(({ id }) => id);
-		turnTo([...pages, { until, skipped: page.until === until ? [...page.skipped, ...ofLastSecond] : ofLastSecond }]);
-	});
-	const newer = button("Newer notes", () => turnTo(pages.slice(0, Math.max(1, pages.length - 1))));
+	const older = button("Older notes", () => turnTo([...pages, search ? olderMatches() : olderNotes()], search));
+	const newer = button("Newer notes", () => turnTo(pages.slice(0, Math.max(1, pages.length - 1)), search));
 	const showWaiting = () => {
 		list.focus({ preventScroll: true });
 		turnTo(pages);

@@ -55,10 +55,14 @@ fn append_with_mail_addresses(text: &str, out: &mut String) {
 }
 
 fn append_plain(piece: &str, out: &mut String) {
-    if piece.is_ascii() {
-        split(piece.chars().map(|c| c.to_ascii_lowercase()), out);
-    } else {
-        split(spelling::plain(piece).chars(), out);
+    if !piece.is_ascii() {
+        return split(spelling::plain(piece).chars(), out);
+    }
+    for word in piece.split(|c: char| !c.is_ascii_alphanumeric()) {
+        let start = out.len();
+        out.push_str(word);
+        out[start..].make_ascii_lowercase();
+        end_word(out, start);
     }
 }
 

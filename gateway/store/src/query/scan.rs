@@ -113,7 +113,7 @@ pub(super) fn run(
             left -= 1;
             if filters.len() == 1 || sent.insert(row) {
                 match &mut ranked {
-                    Some(page) => page.add(row, &json, stop)?,
+                    Some(page) => page.add(row, json, stop)?,
                     None => send(json)?,
                 }
             }

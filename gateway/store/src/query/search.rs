@@ -21,7 +21,7 @@ use crate::{
     event_rows::RowPosition,
     memory::event_cache::EventRow,
     read::context::named_rows,
-    search::{IndexReader, Rank, Text, is_indexed},
+    search::{IndexReader, Names, Rank, Text, is_indexed},
 };
 
 pub(super) const TIME_AND_KIND: &str = "SELECT created_at, kind FROM events WHERE row = ?1";
@@ -30,6 +30,8 @@ pub(super) const TIME_AND_KIND: &str = "SELECT created_at, kind FROM events WHER
 const NAMED: Key = -1;
 /// Bytes of an event's text that its rank depends on. All of it would make a page of articles slow.
 const RANKED_BYTES: usize = 4 << 10;
+/// Bytes of events that a page keeps in memory until it is ranked. It reads further ones a second time.
+const KEPT_BYTES: usize = 1 << 20;
 
 /// The candidates of a search, as ranges of a [`Merge`].
 pub(super) struct SearchRanges {
@@ -69,7 +71,7 @@ impl<'q> Planner<'q> {
     pub(super) fn search(
         &self,
         search: &Search,
-        (since, until): (i64, i64),
+        window: (i64, i64),
         stop: &impl QueryLimits,
     ) -> Result<Option<Source<'q>>, QueryEnd> {
         let Some(index) = self.memory.search.get() else { return Ok(None) };
@@ -80,11 +82,11 @@ impl<'q> Planner<'q> {
         };
 
         if only_profiles && self.in_order {
-            let ranked = self.rank_profiles(search, &ranges, (since, until), stop)?;
+            let ranked = self.rank_profiles(search, &ranges, window, stop)?;
             return Ok(Some(Source::Ranked(ranked.into_iter())));
         }
         let list = ranges.list();
-        let merge = Merge::new(RangeReader::Search(ranges), list, (since, until), self.wanted);
+        let merge = Merge::new(RangeReader::Search(ranges), list, window, self.wanted);
         Ok(Some(Source::Merge(merge)))
     }
 
@@ -107,23 +109,19 @@ impl<'q> Planner<'q> {
         &self,
         search: &Search,
         ranges: &SearchRanges,
-        (since, until): (i64, i64),
+        window: (i64, i64),
         stop: &impl QueryLimits,
     ) -> Result<Vec<RowPosition>, QueryEnd> {
         let followed = self.followed(stop)?;
-        let before = RowPosition { created_at: until, row: i64::MAX };
+        let rank = |place, author, names: &Names| {
+            (Rank::of_profile(search, names, followed.contains(&author)), place)
+        };
 
         let mut ranked = Vec::from_iter(ranges.named.iter().map(|at| (Rank::of_named(), *at)));
         for (part, _) in ranges.index.parts() {
-            for place in ranges.index.page(*part, before, since, usize::MAX)? {
-                stop.check_time()?;
-                if !ranges.named.contains(&place)
-                    && let Some((author, names)) = ranges.index.profile(place.row)?
-                {
-                    let rank = Rank::of_profile(search, &names, followed.contains(&author));
-                    ranked.push((rank, place));
-                }
-            }
+            stop.check_time()?;
+            let profiles = ranges.index.profiles(*part, window, rank)?;
+            ranked.extend(profiles.into_iter().filter(|(_, place)| !ranges.named.contains(place)));
         }
 
         ranked.sort_unstable_by_key(|ranked| Reverse(*ranked));
@@ -160,7 +158,7 @@ impl<'q> Planner<'q> {
     }
 }
 
-/// Ranks the events of one page. It keeps only their rows, because a page may be very large.
+/// Ranks the events of one page.
 pub(super) struct RankedPage<'q> {
     planner: Planner<'q>,
     search: &'q Search,
@@ -168,7 +166,9 @@ pub(super) struct RankedPage<'q> {
     /// Loaded for the first profile.
     followed: Option<HashSet<PublicKey>>,
     text: Text,
-    rows: Vec<(Rank, i64)>,
+    /// Each with its row, and its JSON if that is kept.
+    events: Vec<(Rank, i64, Option<Arc<str>>)>,
+    bytes: usize,
 }
 
 impl<'q> RankedPage<'q> {
@@ -180,12 +180,17 @@ impl<'q> RankedPage<'q> {
             return Ok(None);
         };
         let named = planner.named(search)?;
-        let (text, rows) = Default::default();
-        Ok(Some(Self { planner, search, named, followed: None, text, rows }))
+        let (text, events) = Default::default();
+        Ok(Some(Self { planner, search, named, followed: None, text, events, bytes: 0 }))
     }
 
-    pub fn add(&mut self, row: i64, json: &str, stop: &impl QueryLimits) -> Result<(), QueryEnd> {
-        let event = row_filter::parse(json)?;
+    pub fn add(
+        &mut self,
+        row: i64,
+        json: Arc<str>,
+        stop: &impl QueryLimits,
+    ) -> Result<(), QueryEnd> {
+        let event = row_filter::parse(&json)?;
         self.text.read(&event, RANKED_BYTES);
 
         let rank = if self.named.iter().any(|named| named.row == row) {
@@ -199,16 +204,19 @@ impl<'q> RankedPage<'q> {
         } else {
             Rank::default()
         };
-        self.rows.push((rank.with_relevance(self.search, &self.text), row));
+        let rank = rank.with_relevance(self.search, &self.text);
+
+        self.bytes += json.len();
+        self.events.push((rank, row, (self.bytes <= KEPT_BYTES).then_some(json)));
         Ok(())
     }
 
     /// The JSON of the events, best first. Equal ones stay in the order in which they were added.
     pub fn into_events(mut self) -> impl Iterator<Item = Result<Arc<str>, StoreError>> {
-        self.rows.sort_by_key(|(rank, _)| Reverse(*rank));
+        self.events.sort_by_key(|(rank, ..)| Reverse(*rank));
         let connection = self.planner.connection;
-        self.rows
-            .into_iter()
-            .filter_map(|(_, row)| row_filter::json_of(connection, row).transpose())
+        self.events.into_iter().filter_map(|(_, row, kept)| {
+            kept.map(Ok).or_else(|| row_filter::json_of(connection, row).transpose())
+        })
     }
 }

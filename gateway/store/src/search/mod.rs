@@ -29,13 +29,13 @@ use rusqlite::{Connection, OptionalExtension, ffi};
 
 use crate::damage;
 
-pub(super) use extract::{Text, is_indexed};
+pub(super) use extract::{Names, Text, is_indexed};
 pub(super) use indexer::{IndexerConfig, IndexerHandle};
 use lag::Lag;
 pub(super) use rank::Rank;
 pub(super) use reader::IndexReader;
 #[cfg(test)]
-pub(super) use reader::{PARTS, PROFILE, matches_sql};
+pub(super) use reader::{PARTS, matches_sql, profiles_sql};
 
 /// How long a search waits until the index is open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,17 +4,16 @@ use nostr_gateway_protocol::{
     PublicKey,
     search::{Search, Term},
 };
-use rusqlite::{OptionalExtension, params};
+use rusqlite::Row;
 
 use super::{
     PooledConnection,
     extract::Names,
-    layout::{self, PROFILE_MARK},
+    layout::{self, PART_BITS, PROFILE_MARK},
 };
 use crate::event_rows::RowPosition;
 
 pub(crate) const PARTS: &str = "SELECT part, newest FROM parts";
-pub(crate) const PROFILE: &str = "SELECT author, names, addresses FROM profiles WHERE row = ?1";
 
 /// The matches between two keys in one part.
 pub(crate) fn matches_sql(part: i64) -> String {
@@ -22,6 +21,15 @@ pub(crate) fn matches_sql(part: i64) -> String {
     format!(
         "SELECT rowid FROM part_{part} WHERE part_{part} MATCH ?1 AND rowid >= ?2 AND rowid < ?3 \
          ORDER BY rowid DESC"
+    )
+}
+
+/// The same for profiles, with their authors and names.
+pub(crate) fn profiles_sql(part: i64) -> String {
+    format!(
+        "SELECT part_{part}.rowid, author, names, addresses FROM part_{part} \
+         CROSS JOIN profiles ON row = ({part} << {PART_BITS}) + part_{part}.rowid % (1 << {PART_BITS}) \
+         WHERE part_{part} MATCH ?1 AND part_{part}.rowid >= ?2 AND part_{part}.rowid < ?3"
     )
 }
 
@@ -63,33 +71,47 @@ impl IndexReader {
         since: i64,
         size: usize,
     ) -> rusqlite::Result<Vec<RowPosition>> {
+        let position = |row: &Row<'_>| Ok(layout::position(part, row.get(0)?));
+        self.read(&matches_sql(part), part, (since, before), size, position)
+    }
+
+    /// All matching profiles of a part between two times, as `describe` sees each with its author and names.
+    pub fn profiles<T>(
+        &self,
+        part: i64,
+        (since, until): (i64, i64),
+        describe: impl Fn(RowPosition, PublicKey, &Names) -> T,
+    ) -> rusqlite::Result<Vec<T>> {
+        let before = RowPosition { created_at: until, row: i64::MAX };
+        self.read(&profiles_sql(part), part, (since, before), usize::MAX, |row| {
+            let names = Names { names: row.get(2)?, addresses: row.get(3)? };
+            Ok(describe(layout::position(part, row.get(0)?), PublicKey(row.get(1)?), &names))
+        })
+    }
+
+    fn read<T>(
+        &self,
+        sql: &str,
+        part: i64,
+        (since, before): (i64, RowPosition),
+        size: usize,
+        convert: impl Fn(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> rusqlite::Result<Vec<T>> {
         // What was indexed since the parts were read must not come out of order.
         let newest = self.parts.iter().find(|(of, _)| *of == part).map_or(0, |(_, at)| *at);
         let before = before.min(RowPosition { created_at: newest, row: i64::MAX });
         let first = RowPosition { created_at: since, row: 0 };
-        let keys = params![self.query, layout::key(part, first), layout::key(part, before)];
+        let values = (&self.query, layout::key(part, first), layout::key(part, before));
 
-        let read = || -> rusqlite::Result<Vec<RowPosition>> {
-            let mut statement = self.connection.prepare_cached(&matches_sql(part))?;
-            let found = statement.query_map(keys, |row| Ok(layout::position(part, row.get(0)?)))?;
-            found.take(size).collect()
-        };
-        match read() {
+        let found = self
+            .connection
+            .prepare_cached(sql)
+            .and_then(|mut statement| statement.query_map(values, convert)?.take(size).collect());
+        match found {
             // The part was dropped, because all its events were removed. SQLite has no code for this.
             Err(error) if error.to_string().contains("no such table") => Ok(Vec::new()),
             found => found.map_err(|error| self.connection.failed(error)),
         }
-    }
-
-    /// The author and the names of a profile.
-    pub fn profile(&self, row: i64) -> rusqlite::Result<Option<(PublicKey, Names)>> {
-        let read = || {
-            self.connection.prepare_cached(PROFILE)?.query_row([row], |found| {
-                let names = Names { names: found.get(1)?, addresses: found.get(2)? };
-                Ok((PublicKey(found.get(0)?), names))
-            })
-        };
-        read().optional().map_err(|error| self.connection.failed(error))
     }
 }
 

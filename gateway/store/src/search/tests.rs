@@ -471,3 +471,19 @@ async fn a_count_is_approximate_while_the_index_is_built() {
     assert_eq!(count(r#"{"search":"word"}"#), (1, true));
     assert_eq!(count("{}"), (1, false));
 }
+
+#[tokio::test]
+async fn a_page_that_is_too_large_for_memory_is_ranked_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let text = |times| format!("{}{}", "word ".repeat(times), "fill ".repeat(20_000));
+    let events = Vec::from_iter(
+        (1..=20).map(|at| Author::new(1).verified(at, 1, &[], &text(21 - at as usize))),
+    );
+    write(&store, &events).await;
+    indexed(&store).await;
+
+    let found = scan(&store, r#"{"search":"word"}"#).await.unwrap();
+    assert_eq!(Vec::from_iter(found.iter().map(|event| event.created_at)), Vec::from_iter(1..=20));
+    store.close().await;
+}

@@ -235,7 +235,7 @@ fn plans() -> String {
                 Source::Merge(merge) if filter.words().is_some() => (&words, merge.describe()),
                 Source::Merge(merge) => (&connection, merge.describe()),
                 Source::Walk(walk) => (&connection, (1, walk.describe())),
-                Source::Ranked(_) => (&words, (1, Some(search::matches_sql(0)))),
+                Source::Ranked(_) => (&words, (1, Some(search::profiles_sql(0)))),
             };
             let when = if again { "if given up: " } else { "" };
             let what = match ranges {
@@ -260,7 +260,7 @@ fn plans() -> String {
         tell(&connection, name, sql);
     }
     tell(&words, "search: the parts of the index", search::PARTS);
-    tell(&words, "search: the names of a profile", search::PROFILE);
+    tell(&words, "search: profiles", &search::profiles_sql(0));
     tell(&connection, "search: a named event", super::super::search::TIME_AND_KIND);
     text
 }

@@ -212,8 +212,11 @@ fn term(piece: Piece<'_>) -> Option<Term> {
     }
 
     // A payment request (BIP 21) is searched by its address, whatever the amount.
+    let has_address = |uri: &str| {
+        uri.to_ascii_lowercase().strip_prefix("bitcoin:").is_some_and(|rest| !rest.is_empty())
+    };
     let text = match piece.text.split_once('?') {
-        Some((uri, _)) if !piece.quoted && uri.to_ascii_lowercase().starts_with("bitcoin:") => uri,
+        Some((uri, _)) if !piece.quoted && has_address(uri) => uri,
         _ => piece.text,
     };
     let mut words = String::new();

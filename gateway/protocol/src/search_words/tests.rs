@@ -169,6 +169,7 @@ fn a_link_or_an_address_is_found_only_in_texts_that_have_it() {
         ("https://app.example/#/one", "https://app.example/#/two", false),
         ("width", "https://a.example/b.png?width=100", false),
         ("https", VIDEO, false),
+        ("bitcoin:?lightning=lnbc1", "bitcoin", false),
     ] {
         let search = Search::parse(link).unwrap();
         let [term] = search.terms() else { panic!("{search:?}") };

@@ -11,6 +11,12 @@ const INDEXES: u64 = 400;
 const INDEXED_TAG: u64 = 40;
 /// The search index takes this much text of one event.
 const MAX_SEARCHED: u64 = 64 << 10;
+/// In that index, a word that no other event has takes this much beyond its letters.
+const NEW_WORD: u64 = 5;
+/// A parameter of a link, or `name@domain`, has a digest there.
+const DIGEST: u64 = 28;
+/// [`INDEXES`] covers this much of both, so short notes pay nothing more.
+const COVERED: u64 = 100;
 /// Far more than its size, so that the default budgets hold fewer tombstones than the store keeps. Otherwise a
 /// flood would displace those of other authors.
 const TOMBSTONE: u64 = 6_000;
@@ -43,5 +49,21 @@ pub fn cost(event: &Event) -> u64 {
         .map(|name| name.len() as u64)
         .map_or(0, |length| INDEXED_TAG + 2 * length + if length > PAGE / 5 { PAGE } else { 0 });
     let vanish = if event.kind == kinds::VANISH { TOMBSTONE } else { 0 };
-    table + INDEXES + tags + address + vanish + text.min(MAX_SEARCHED) * 7 / 4
+    table
+        + INDEXES
+        + tags
+        + address
+        + vanish
+        + text.min(MAX_SEARCHED) * 7 / 4
+        + words(&event.content)
+}
+
+/// What the words of a text take in the search index beyond their letters, if all are new.
+fn words(text: &str) -> u64 {
+    let of_byte = |byte: u8| match byte {
+        b'?' | b'&' | b'@' => DIGEST,
+        _ if byte.is_ascii() && !byte.is_ascii_alphanumeric() => NEW_WORD,
+        _ => 0,
+    };
+    text.bytes().take(MAX_SEARCHED as usize).map(of_byte).sum::<u64>().saturating_sub(COVERED)
 }

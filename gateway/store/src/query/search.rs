@@ -75,13 +75,13 @@ impl<'q> Planner<'q> {
         stop: &impl QueryLimits,
     ) -> Result<Option<Source<'q>>, QueryEnd> {
         let Some(index) = self.memory.search.get() else { return Ok(None) };
-        let only_profiles = is_for_profiles(self.conditions.filter);
+        let filter = self.conditions.filter;
         let ranges = SearchRanges {
-            index: index.reader(search, only_profiles)?,
+            index: index.reader(search, filter.kinds.as_deref())?,
             named: self.named(search)?,
         };
 
-        if only_profiles && self.in_order {
+        if is_for_profiles(filter) && self.in_order {
             let ranked = self.rank_profiles(search, &ranges, window, stop)?;
             return Ok(Some(Source::Ranked(ranked.into_iter())));
         }

@@ -165,7 +165,7 @@ impl Index {
                     .prepare_cached("INSERT INTO profiles VALUES (?1, ?2, ?3, ?4)")?
                     .execute((position.row, event.pubkey.0, &profile.names, &profile.addresses))?;
                 let marked = text.words.split_inclusive(' ').flat_map(|word| [PROFILE_MARK, word]);
-                text.words += &String::from_iter(marked);
+                text.words = marked.collect();
             }
             add_words.execute(params![layout::key(part, *position), text.words])?;
             add_time.execute([position.row, position.created_at])?;

@@ -12,8 +12,8 @@ const PART_ROWS: i64 = 1 << PART_BITS;
 /// Later times count as this one. It is two million years away.
 const MAX_TIME: i64 = (i64::MAX >> PART_BITS) - 1;
 
-/// The words of a profile are indexed a second time, each behind this character for private use. So a search
-/// for people does not read the matches in notes.
+/// Each word of a profile is indexed behind this character for private use. So a search for people does not
+/// read the matches in notes.
 pub(super) const PROFILE_MARK: &str = "\u{E002}";
 
 /// The part that contains a row.

@@ -93,11 +93,11 @@ impl Search {
     pub fn reader(
         &self,
         search: &search::Search,
-        only_profiles: bool,
+        kinds: Option<&[u16]>,
     ) -> rusqlite::Result<IndexReader> {
         self.0.lag.wait_for_delayed(self.requested());
         let generation = self.0.generation.load(Ordering::Acquire);
-        let reader = self.lend().and_then(|index| IndexReader::new(index, search, only_profiles));
+        let reader = self.lend().and_then(|index| IndexReader::new(index, search, kinds));
         reader.map_err(|error| self.0.failed(generation, error))
     }
 

@@ -2,6 +2,7 @@
 
 use nostr_gateway_protocol::{
     PublicKey,
+    kinds::PROFILE,
     search::{Search, Term},
 };
 use rusqlite::Row;
@@ -46,9 +47,9 @@ impl IndexReader {
     pub(super) fn new(
         connection: PooledConnection,
         search: &Search,
-        only_profiles: bool,
+        kinds: Option<&[u16]>,
     ) -> rusqlite::Result<Self> {
-        let Some(query) = query(search, only_profiles) else {
+        let Some(query) = query(search, kinds) else {
             return Ok(Self { connection, query: String::new(), parts: Vec::new() });
         };
         let parts = connection
@@ -115,9 +116,21 @@ impl IndexReader {
     }
 }
 
-/// Translates a search to FTS5 syntax. Every word is quoted, so that a client cannot inject syntax.
-fn query(search: &Search, only_profiles: bool) -> Option<String> {
-    let mark = if only_profiles { PROFILE_MARK } else { "" };
+/// Translates a search among these kinds to FTS5 syntax.
+fn query(search: &Search, kinds: Option<&[u16]>) -> Option<String> {
+    match kinds {
+        Some([PROFILE]) => expression(search, PROFILE_MARK),
+        Some(kinds) if !kinds.contains(&PROFILE) => expression(search, ""),
+        _ => Some(format!(
+            "({}) OR ({})",
+            expression(search, "")?,
+            expression(search, PROFILE_MARK)?
+        )),
+    }
+}
+
+/// Puts `mark` before each word. Every word is quoted, so that a client cannot inject syntax.
+fn expression(search: &Search, mark: &str) -> Option<String> {
     let phrase = |words: &str| {
         format!("\"{mark}{}\"", words.replace('"', "\"\"").replace(' ', &format!(" {mark}")))
     };
@@ -146,7 +159,7 @@ mod tests {
 
     #[test]
     fn client_input_is_quoted() {
-        let ask = |text: &str| query(&Search::parse(text).unwrap(), false);
+        let ask = |text: &str| expression(&Search::parse(text).unwrap(), "");
         assert_eq!(ask("a OR b*").as_deref(), Some(r#""a" AND "or" AND "b""#));
         assert_eq!(
             ask(r#"nost* "b c" -d -"e f" (x):NEAR"#).as_deref(),

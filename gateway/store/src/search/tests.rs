@@ -399,7 +399,7 @@ fn a_search_right_after_the_start_waits_for_the_index() {
         .unwrap()
     };
     let words = search::Search::parse("anything").unwrap();
-    assert_eq!(search.reader(&words, false).unwrap().parts(), []);
+    assert_eq!(search.reader(&words, None).unwrap().parts(), []);
     follower.join().unwrap();
 }
 
@@ -425,7 +425,7 @@ fn each_part_yields_its_matches_by_time() {
 
     let search = Search::new(path(dir.path()));
     search.0.generation.fetch_add(1, Ordering::AcqRel);
-    let reader = search.reader(&search::Search::parse("word").unwrap(), false).unwrap();
+    let reader = search.reader(&search::Search::parse("word").unwrap(), None).unwrap();
     assert_eq!(reader.parts(), [(0, 7), (1, 9)]);
     let end = at(i64::MAX, i64::MAX);
     for (part, before, since, expected) in [

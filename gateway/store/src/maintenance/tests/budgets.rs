@@ -599,7 +599,7 @@ async fn the_cost_covers_the_growth_of_the_databases() {
     }
     /// Returns the author, kind, tags and content.
     type Shape = fn(&mut StdRng) -> (u64, u16, Value, String);
-    let shapes: [(&str, u64, Shape); 10] = [
+    let shapes: [(&str, u64, Shape); 14] = [
         ("tiny", 1_500, |_| (1, 1, json!([]), String::new())),
         ("a new key each", 1_500, |r| (r.random(), 0, json!([]), "{}".to_owned())),
         ("2,100 bytes", 300, |_| (1, 1, json!([]), "long ".repeat(352))),
@@ -610,6 +610,15 @@ async fn the_cost_covers_the_growth_of_the_databases() {
             (1, 1, (0..3_000).map(|_| json!(["t", letters(r, 4)])).collect(), String::new())
         }),
         ("unique short words", 100, |r| (1, 1, json!([]), words(r, 600, 4))),
+        ("a few unique words", 600, |r| (1, 1, json!([]), words(r, 40, 4))),
+        ("unique words in profiles", 100, |r| {
+            (r.random(), 0, json!([]), json!({ "about": words(r, 600, 4) }).to_string())
+        }),
+        ("parameters of links", 100, |r| {
+            let links = (0..100).map(|_| format!("a.b/?{} ", words(r, 6, 4).replace(' ', "&")));
+            (1, 1, json!([]), links.collect())
+        }),
+        ("mail addresses", 100, |r| (1, 1, json!([]), words(r, 300, 4).replace(' ', "@a.b "))),
         ("long d tags", 300, |r| (1, 30_023, json!([["d", letters(r, 1_100)]]), String::new())),
         ("deletions", 10, |r| (1, kinds::DELETION, tags(r, "e", 1_000), String::new())),
     ];

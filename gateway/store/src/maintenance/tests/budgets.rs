@@ -594,12 +594,15 @@ async fn the_cost_covers_the_growth_of_the_databases() {
     fn words(random: &mut StdRng, count: usize, length: usize) -> String {
         Vec::from_iter((0..count).map(|_| letters(random, length))).join(" ")
     }
+    fn links(random: &mut StdRng) -> String {
+        (0..100).map(|_| format!("a.b/?{} ", words(random, 6, 4).replace(' ', "&"))).collect()
+    }
     fn tags(random: &mut StdRng, name: &str, count: usize) -> Value {
         (0..count).map(|_| json!([name, key(random.random()).to_string()])).collect()
     }
     /// Returns the author, kind, tags and content.
     type Shape = fn(&mut StdRng) -> (u64, u16, Value, String);
-    let shapes: [(&str, u64, Shape); 14] = [
+    let shapes: [(&str, u64, Shape); 17] = [
         ("tiny", 1_500, |_| (1, 1, json!([]), String::new())),
         ("a new key each", 1_500, |r| (r.random(), 0, json!([]), "{}".to_owned())),
         ("2,100 bytes", 300, |_| (1, 1, json!([]), "long ".repeat(352))),
@@ -614,9 +617,13 @@ async fn the_cost_covers_the_growth_of_the_databases() {
         ("unique words in profiles", 100, |r| {
             (r.random(), 0, json!([]), json!({ "about": words(r, 600, 4) }).to_string())
         }),
-        ("parameters of links", 100, |r| {
-            let links = (0..100).map(|_| format!("a.b/?{} ", words(r, 6, 4).replace(' ', "&")));
-            (1, 1, json!([]), links.collect())
+        ("parameters of links", 100, |r| (1, 1, json!([]), links(r))),
+        ("parameters in a tag", 100, |r| (1, 1, json!([["summary", links(r)]]), String::new())),
+        ("rare ideographs", 30, |r| {
+            (1, 1, json!([]), (0..1_000).map(|_| r.random_range('\u{3400}'..'\u{9FFF}')).collect())
+        }),
+        ("words between other signs", 100, |r| {
+            (1, 1, json!([]), words(r, 500, 4).replace(' ', "·"))
         }),
         ("mail addresses", 100, |r| (1, 1, json!([]), words(r, 300, 4).replace(' ', "@a.b "))),
         ("long d tags", 300, |r| (1, 30_023, json!([["d", letters(r, 1_100)]]), String::new())),

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nostr_gateway_pipeline::files::{FileHash, TopicFile};
+use nostr_gateway_pipeline::traits::files::{FileHash, TopicFile};
 use nostr_gateway_protocol::TopicName;
 
 use crate::{

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use nostr_gateway_pipeline::files::{FileHash, FileStore, TopicFile};
+use nostr_gateway_pipeline::traits::files::{FileHash, FileStore, TopicFile};
 use nostr_gateway_protocol::hex;
 use nostr_gateway_sys::{files, tasks};
 use parking_lot::Mutex;

@@ -10,7 +10,7 @@ use futures_util::{
 };
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileChange, Holding, MAX_HOLDINGS, MemberScope, TopicFile},
+    traits::files::{FileChange, Holding, MAX_HOLDINGS, MemberScope, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::{

@@ -30,7 +30,7 @@ use std::{io, path::Path, sync::Arc};
 
 use nostr_gateway_pipeline::{
     Owners, PrivateTopics, StoreError,
-    files::{FOLDER, FilePeers, FileStore},
+    traits::files::{FOLDER, FilePeers, FileStore},
 };
 use nostr_gateway_sys::tasks;
 use tokio::sync::{Mutex, Notify};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_pipeline::files::FileFacts;
+use nostr_gateway_pipeline::traits::files::FileFacts;
 use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::clock::unix_now;
 

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::files::{
+use nostr_gateway_pipeline::traits::files::{
     FileChange, FileFacts, FileHash, MemberScope, NoteState, TopicFile,
 };
 use nostr_gateway_sys::clock::unix_now;

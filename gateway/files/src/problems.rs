@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     StoreError,
-    files::FileChange,
     problems::{Problem, ProblemCode, ProblemSource, Resolution, Severity, argument},
+    traits::files::FileChange,
 };
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::plural::pluralize;

@@ -7,7 +7,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileFacts, FileNote, NoteState, NoteTime, Upload},
+    traits::files::{FileFacts, FileNote, NoteState, NoteTime, Upload},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
 

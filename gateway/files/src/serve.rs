@@ -5,7 +5,7 @@ use std::{io::ErrorKind, time::Duration};
 use futures_util::{FutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     StoreError,
-    files::{FileFacts, FileHash, FileSource, Holding, Notes, Stored, TopicFile},
+    traits::files::{FileFacts, FileHash, FileSource, Holding, Notes, Stored, TopicFile},
 };
 use nostr_gateway_protocol::{TopicName, hex};
 use tokio::{fs::File, time::timeout};

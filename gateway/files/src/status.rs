@@ -8,7 +8,7 @@ use std::{
 use futures_util::{FutureExt, StreamExt, stream};
 use nostr_gateway_pipeline::{
     PeerId, StoreError,
-    files::{FileHash, Holding, MAX_HOLDINGS, MemberScope, TopicFile},
+    traits::files::{FileHash, Holding, MAX_HOLDINGS, MemberScope, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use schemars::JsonSchema;

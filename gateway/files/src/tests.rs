@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileFacts, FileNote, MemberScope, NoteState, NoteTime, TopicFile, Upload},
+    traits::files::{FileFacts, FileNote, MemberScope, NoteState, NoteTime, TopicFile, Upload},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use rand::{RngExt, SeedableRng, rngs::StdRng};

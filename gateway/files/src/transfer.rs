@@ -9,7 +9,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileChange, FileHash, FileResponse, MemberScope, TopicFile},
+    traits::files::{FileChange, FileHash, FileResponse, MemberScope, TopicFile},
 };
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;

@@ -13,7 +13,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileHash, MemberScope, TopicFile},
+    traits::files::{FileHash, MemberScope, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::backoff::doubled;

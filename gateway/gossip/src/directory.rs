@@ -14,7 +14,7 @@ use iroh::{
     endpoint::Connection,
     protocol::{AcceptError, ProtocolHandler},
 };
-use nostr_gateway_pipeline::{EventReader, ScanItem, Scope, joined_topics::MAX_TOPICS};
+use nostr_gateway_pipeline::{EventReader, ScanItem, Scope, topics::joined::MAX_TOPICS};
 use nostr_gateway_protocol::{Event, Filter, TopicName};
 use nostr_gateway_sys::clock::unix_now;
 use schemars::JsonSchema;

@@ -65,7 +65,7 @@ use iroh::{EndpointId, Watcher as _};
 use nostr_gateway_pipeline::{
     PeerId,
     metrics::{Metrics, PhaseLabels},
-    neighbor_queries::SharedLookup,
+    traits::neighbor_queries::SharedLookup,
 };
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::tasks::Tasks;

@@ -6,7 +6,7 @@ use ed25519_dalek::SigningKey;
 use iroh::{SecretKey, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
     EventReader, Ingest, JoinedTopics, PeerStore, PrivateTopics, RotationPolicy, SecretStore,
-    TopicStore, VisitPolicy, audit::Audit, metrics::Metrics, neighbor_queries::QueryStore,
+    TopicStore, VisitPolicy, audit::Audit, metrics::Metrics, traits::neighbor_queries::QueryStore,
 };
 use nostr_gateway_protocol::{TopicName, limits::Limits, private::MemberId};
 use nostr_gateway_sys::tasks::Tasks;

@@ -16,7 +16,8 @@ use nostr_gateway_pipeline::{
     Placement, Policy, PolicyWorker, Presence, PrivateTopics, Reach, Related, Removal, Routes,
     Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, SecretStore, Seq, Span,
     StartIngest, StoreError, Target, TopicIds, TopicStore, Viewer, Visit, VisitHandler,
-    VisitPolicy, Withheld, Write, WriteOutcome, neighbor_queries::QueryStore, retry::Discard,
+    VisitPolicy, Withheld, Write, WriteOutcome, refetch::retry::Discard,
+    traits::neighbor_queries::QueryStore,
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, VerifiedEvent,

@@ -20,8 +20,8 @@
 //! 6. The worker passes a [`Write`] to the [`EventWriter`], and takes the next event. The store's thread commits
 //!    writes in groups, and calls each one back with its [`WriteOutcome`]. An ephemeral event skips this step,
 //!    and goes to [`Ingest::subscribe_ephemeral`].
-//! 7. Whichever step ends the way builds the [`Answer`](answer::Answer). Its [`Outcome`] returns from `submit`
-//!    and becomes the client's OK. The [`Grounds`](refusals::Grounds) of a refusal go to the operator's log of
+//! 7. Whichever step ends the way builds the [`Answer`](ingest::answer::Answer). Its [`Outcome`] returns from `submit`
+//!    and becomes the client's OK. The [`Grounds`](event::refusals::Grounds) of a refusal go to the operator's log of
 //!    refusals. The two may differ: a client that may not read an event is not told that this very event
 //!    is stored, deleted or banned (`conceal_presence`), and gets the OK of a new one.
 //!
@@ -34,105 +34,81 @@
 //! |---|---|---|
 //! | held | it waits outside the store for the operator's review, or for a plugin's job | [`Decision::Hold`] |
 //! | deferred | it is stored, and may be shared in some seconds | [`DeferredSharing`] |
-//! | hidden | it is stored and in its topics, but not shown to clients | [`hiding::Hide`] |
+//! | hidden | it is stored and in its topics, but not shown to clients | [`event::hiding::Hide`] |
 //!
 //! Two released names say "held" for deferred: [`LocalReason::Held`] and the table `held_events`.
 //!
 //! The crates above this one do not use each other. So it also has the traits in which they meet, such as
 //! [`PeerStore`] and [`SecretStore`], and what all of them need: [`metrics`], [`settings`] and [`audit`].
 
-mod answer;
-mod audience;
 pub mod audit;
 pub mod budget;
 pub mod config;
-pub mod context;
-mod decision;
-mod event_metrics;
-pub mod files;
-pub mod follow_store;
-pub mod hiding;
-pub mod http;
-mod in_flight;
+pub mod event;
 mod ingest;
-pub mod joined_topics;
-mod kv;
-mod log_tail;
-mod lookup;
-pub mod mail_relays;
 pub mod metrics;
-pub mod moderation;
-pub mod neighbor_queries;
-pub mod origin;
-pub mod owners;
-pub mod peer_store;
 pub mod placement;
-mod policy;
-mod private_topics;
 pub mod problems;
-mod recent_ephemeral;
 pub mod refetch;
-pub mod refusals;
-mod remark;
 pub mod replicas;
-mod reply;
-pub mod retry;
-pub mod review;
 pub mod rights;
-mod rotation;
-mod routing;
-pub mod scan;
-mod scopes;
-pub mod secrets;
 pub mod sending;
 pub mod settings;
-pub mod sites;
-mod store_error;
-mod store_traits;
-mod target;
-#[cfg(test)]
-mod tests;
-pub mod updates;
-pub mod upstream_store;
-pub mod viewer;
-mod worker;
+pub mod topics;
+pub mod traits;
 
-pub use audience::{Audience, LocalReason, Placement, Previous, Reach, WayOut, WriterId};
 pub use budget::Budgets;
-pub use decision::{Decision, Outcome};
-pub use follow_store::{FollowStore, SavedGroup};
-pub use in_flight::{MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT, MAX_OTHERS_IN_FLIGHT};
-pub use ingest::{Candidate, Ingest, StartIngest};
-pub use joined_topics::{
-    JoinSource, JoinedTopics, SavedPrivateTopic, SavedTopic, TopicStore, Visit, VisitHandler,
+pub use event::{
+    decision::{Decision, Outcome},
+    origin::{Origin, PeerId},
+    remark::Remark,
+    target::{SharingRule, Target},
 };
-pub use kv::{KvChange, KvPair, KvStore, Namespace};
-pub use log_tail::{LogPage, LogTail};
-pub use lookup::{AuthorStats, Lookup, LookupBudget, LookupError};
-pub use moderation::{Moderation, ModerationStore};
-pub use origin::{Origin, PeerId};
-pub use owners::{ClientApp, Owners, PublishResult, RelayHost, RootPublisher};
-pub use peer_store::{PeerStore, SavedPeer};
-pub use placement::{Awaited, DeferredSharing, Related};
-pub use policy::{
-    ClientQuery, Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep,
-    PolicyWorker, QueryPolicy, QueryVerb, VisitPolicy, Withheld, wait_for_decision,
+pub use ingest::{
+    Candidate, Ingest, StartIngest,
+    in_flight::{MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT, MAX_OTHERS_IN_FLIGHT},
 };
-pub use private_topics::{PrivateTopics, Room, TopicProgress};
-pub use remark::Remark;
-pub use review::{PendingReview, ReviewQueue};
-pub use rights::{Rights, SharedViewer};
-pub use rotation::{Rotation, RotationMember, RotationPolicy, RotationQuery};
-pub use routing::{Routes, Routing};
-pub use scan::{QueryClient, Scan, ScanItem, ScanSender};
-pub use scopes::StreamScopes;
-pub use secrets::{MemorySecrets, Secret, SecretError, SecretLocation, SecretStore};
-pub use sites::SiteRequests;
-pub use store_error::StoreError;
-pub use store_traits::{
-    Count, DiscardReason, EphemeralEvent, EventReader, EventWriter, IdSet, LogEntry, Presence,
-    Removal, Scope, Seq, Span, TopicIds, Write, WriteOutcome,
+pub use placement::{
+    Awaited, DeferredSharing, Related,
+    audience::{Audience, LocalReason, Placement, Previous, Reach, WayOut, WriterId},
+    routing::{Routes, Routing},
 };
-pub use target::{SharingRule, Target};
-pub use upstream_store::{Receipt, StreamRelay, UpstreamStore};
-pub use viewer::{Identity, Relation, Role, Viewer};
+pub use rights::{
+    Rights, SharedViewer,
+    moderation::{Moderation, ModerationStore},
+    owners::{ClientApp, Owners, PublishResult, RelayHost, RootPublisher},
+    sites::SiteRequests,
+    viewer::{Identity, Relation, Role, Viewer},
+};
+pub use topics::{
+    joined::{
+        JoinSource, JoinedTopics, SavedPrivateTopic, SavedTopic, TopicStore, Visit, VisitHandler,
+    },
+    private::{PrivateTopics, Room, TopicProgress},
+};
+pub use traits::{
+    plugins::{
+        policy::{
+            ClientQuery, Context, Direction, ExternalAnswer, ExternalQuery, Policy, PolicyStep,
+            PolicyWorker, QueryPolicy, QueryVerb, VisitPolicy, Withheld, wait_for_decision,
+        },
+        rotation::{Rotation, RotationMember, RotationPolicy, RotationQuery},
+        scopes::StreamScopes,
+    },
+    secrets::{MemorySecrets, Secret, SecretError, SecretLocation, SecretStore},
+    store::{
+        error::StoreError,
+        events::{
+            Count, DiscardReason, EphemeralEvent, EventReader, EventWriter, IdSet, LogEntry,
+            Presence, Removal, Scope, Seq, Span, TopicIds, Write, WriteOutcome,
+        },
+        follows::{FollowStore, SavedGroup},
+        kv::{KvChange, KvPair, KvStore, Namespace},
+        log_tail::{LogPage, LogTail},
+        lookup::{AuthorStats, Lookup, LookupBudget, LookupError},
+        peers::{PeerStore, SavedPeer},
+        review::{PendingReview, ReviewQueue},
+        scan::{QueryClient, Scan, ScanItem, ScanSender},
+        upstream::{Receipt, StreamRelay, UpstreamStore},
+    },
+};

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
     AuthorStats, Budgets, KvChange, KvPair, KvStore, Lookup, LookupBudget, LookupError, Owners,
-    PrivateTopics, StoreError, StreamScopes, http::HttpClient, metrics::Metrics,
+    PrivateTopics, StoreError, StreamScopes, metrics::Metrics, traits::plugins::http::HttpClient,
 };
 use nostr_gateway_protocol::PublicKey;
 

@@ -6,7 +6,9 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, ready},
 };
-use nostr_gateway_pipeline::http::{Addresses, HttpClient, HttpError, HttpRequest, HttpResponse};
+use nostr_gateway_pipeline::traits::plugins::http::{
+    Addresses, HttpClient, HttpError, HttpRequest, HttpResponse,
+};
 use parking_lot::Mutex;
 use url::Url;
 

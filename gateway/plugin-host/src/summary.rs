@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
-use nostr_gateway_pipeline::http::parse_url;
+use nostr_gateway_pipeline::traits::plugins::http::parse_url;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;

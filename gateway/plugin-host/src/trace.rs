@@ -5,7 +5,7 @@
 
 use std::{fmt, mem, sync::OnceLock};
 
-use nostr_gateway_pipeline::{hiding::Hide, review::JobVerdict};
+use nostr_gateway_pipeline::{event::hiding::Hide, traits::store::review::JobVerdict};
 use nostr_gateway_protocol::{EventId, Reason, TopicName};
 use parking_lot::Mutex;
 

@@ -4,9 +4,9 @@ use std::{net::SocketAddr, path::PathBuf};
 
 pub use nostr_gateway_pipeline::rights::{AccessConfig, AccessRule};
 use nostr_gateway_pipeline::{
+    rights::viewer::ClientHeaders,
     section,
     settings::{Unit, checks},
-    viewer::ClientHeaders,
 };
 use nostr_gateway_protocol::{Network, PublicKey};
 use serde::{Deserialize, Serialize};

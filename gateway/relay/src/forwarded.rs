@@ -12,8 +12,7 @@ use hyper::{
 };
 use nostr_gateway_pipeline::{
     ClientApp, Identity, QueryClient, RelayHost, Role, WriterId,
-    rights::{self, AccessConfig, Listener},
-    sites::is_site,
+    rights::{self, AccessConfig, Listener, sites::is_site},
 };
 use nostr_gateway_protocol::{OwnUrls, is_global};
 use sha2::{Digest, Sha256};

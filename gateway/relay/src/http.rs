@@ -28,8 +28,7 @@ use hyper::{
 };
 use nostr_gateway_pipeline::{
     ClientApp, LocalReason, RelayHost, Scope, Viewer,
-    rights::{self, CloseCause},
-    viewer::ClientHeaders,
+    rights::{self, CloseCause, viewer::ClientHeaders},
 };
 use nostr_gateway_protocol::{Reason, TopicName};
 use nostr_gateway_sys::tasks::Tasks;

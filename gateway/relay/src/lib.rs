@@ -56,12 +56,11 @@ use std::{
     },
 };
 
-use nostr_gateway_pipeline::QueryPolicy;
 use nostr_gateway_pipeline::{
-    EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, Rights, RootPublisher,
-    SiteRequests, Viewer, VisitHandler,
+    EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, QueryPolicy, Rights,
+    RootPublisher, SiteRequests, Viewer, VisitHandler,
     metrics::{CauseLabels, Metrics},
-    neighbor_queries::SharedLookup,
+    traits::neighbor_queries::SharedLookup,
 };
 use nostr_gateway_protocol::{OwnUrls, TopicName, limits::Limits};
 

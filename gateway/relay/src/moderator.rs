@@ -8,13 +8,15 @@ use std::{fmt, sync::Arc, time::Duration};
 use nostr_gateway_pipeline::{
     EventWriter, Ingest, Moderation, PeerId, Removal, ReviewQueue, StoreError,
     audit::{Actor, Audit, AuditEntry, Ending},
-    moderation::{
-        Change, ChangeError,
-        RuleList::{AllowedEvents, BannedEvents, BannedPeers},
-        Rules,
-    },
     replicas::DecisionLog,
-    rights::{Ban, Right, RightsChange, RightsError, RightsWriter, Snapshot},
+    rights::{
+        Ban, Right, RightsChange, RightsError, RightsWriter, Snapshot,
+        moderation::{
+            Change, ChangeError,
+            RuleList::{AllowedEvents, BannedEvents, BannedPeers},
+            Rules,
+        },
+    },
 };
 use nostr_gateway_protocol::{EventId, Network, PublicKey, Reason};
 use nostr_gateway_sys::tasks::{self, Tasks};

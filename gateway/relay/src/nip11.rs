@@ -1,6 +1,6 @@
 //! Builds the relay information document (NIP-11), with only enforced limits and enabled features.
 
-use nostr_gateway_pipeline::{Scope, moderation::Rules};
+use nostr_gateway_pipeline::{Scope, rights::moderation::Rules};
 use nostr_gateway_protocol::{PublicKey, client_message::MAX_SUBSCRIPTION_ID, limits::Limits};
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 //! direct messages to owners and listed keys, answers to their events, and requests to delete such answers.
 
 use nostr_gateway_pipeline::{
-    Audience, LocalReason, StoreError, context::Referenced, rights::Action,
+    Audience, LocalReason, StoreError, rights::Action, traits::store::context::Referenced,
 };
 use nostr_gateway_protocol::{Event, PublicKey, context, kinds};
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use data_encoding::BASE64;
-use nostr_gateway_pipeline::{Secret, SecretLocation, secrets::check_secret};
+use nostr_gateway_pipeline::{Secret, SecretLocation, traits::secrets::check_secret};
 use nostr_gateway_sys::files;
 use zeroize::Zeroizing;
 

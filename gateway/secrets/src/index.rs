@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nostr_gateway_pipeline::secrets::check_secret;
+use nostr_gateway_pipeline::traits::secrets::check_secret;
 use serde::{Deserialize, Serialize};
 
 use super::{SecretsError, private_file};

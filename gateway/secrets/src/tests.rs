@@ -330,8 +330,10 @@ async fn memory_changes_nothing_on_disk() {
 #[tokio::test]
 async fn every_store_accepts_the_same_names_and_sizes() {
     let world = World::new();
-    let longest = Secret::new(vec![0xff; nostr_gateway_pipeline::secrets::MAX_SECRET_BYTES]);
-    let too_long = Secret::new(vec![0xff; nostr_gateway_pipeline::secrets::MAX_SECRET_BYTES + 1]);
+    let longest =
+        Secret::new(vec![0xff; nostr_gateway_pipeline::traits::secrets::MAX_SECRET_BYTES]);
+    let too_long =
+        Secret::new(vec![0xff; nostr_gateway_pipeline::traits::secrets::MAX_SECRET_BYTES + 1]);
     for choice in [StoreChoice::Memory, StoreChoice::File, StoreChoice::Keyring] {
         let store = world.start(choice).await.unwrap();
         store.set("longest", longest.clone()).await.unwrap();

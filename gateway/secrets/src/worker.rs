@@ -6,7 +6,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
-    Secret, SecretError, SecretLocation, SecretStore, secrets::check_secret,
+    Secret, SecretError, SecretLocation, SecretStore, traits::secrets::check_secret,
 };
 use nostr_gateway_sys::tasks;
 use tokio::{sync::oneshot, time::timeout};

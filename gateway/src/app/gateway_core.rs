@@ -20,7 +20,7 @@ use crate::{
     pipeline::{
         Budgets, EventWriter, Ingest, JoinedTopics, Moderation, Policy, PrivateTopics, Rights,
         Routes, Routing, StartIngest, StoreError, StreamScopes, TopicStore,
-        refusals::Refusals,
+        event::refusals::Refusals,
         rights::{Right, RightsWriter},
         sending::Rejected,
     },

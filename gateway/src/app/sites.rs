@@ -11,8 +11,7 @@ use crate::{
     commands::CommandError,
     pipeline::{
         JoinedTopics, PrivateTopics, SiteRequests,
-        rights::{Holder, Right, RightsChange, RightsWriter},
-        sites::is_site,
+        rights::{Holder, Right, RightsChange, RightsWriter, sites::is_site},
     },
     protocol::{TopicName, input},
 };

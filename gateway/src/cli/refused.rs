@@ -11,7 +11,7 @@ use crate::{
         arguments::{self, moment},
         refused::Refused,
     },
-    pipeline::refusals::Cause,
+    pipeline::event::refusals::Cause,
     protocol::{EventId, PublicKey, input},
 };
 

@@ -5,7 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     gossip::{MailboxError, TopicError},
     owners::OwnerError,
-    pipeline::{StoreError, moderation::ChangeError, rights::RightsError},
+    pipeline::{
+        StoreError,
+        rights::{RightsError, moderation::ChangeError},
+    },
     protocol::private::mailbox::ConsentError,
     relay::ModeratorError,
     upstream::StreamError,

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     page::Role,
-    pipeline::refusals::Cause,
+    pipeline::event::refusals::Cause,
     plural::pluralize,
     protocol::PublicKey,
     store::refusals::{RefusalFilter, SavedRefusal},

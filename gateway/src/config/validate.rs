@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Config, errors::Problem};
 use crate::{
-    pipeline::joined_topics::MAX_TOPICS,
+    pipeline::topics::joined::MAX_TOPICS,
     protocol::{TopicName, input, normal_url},
     relay::config::AccessRule,
     secrets::config::StoreChoice,

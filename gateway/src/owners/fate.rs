@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     pipeline::{
-        EventReader, Origin, Role, Scope, StoreError, Viewer, origin::is_from_replica,
+        EventReader, Origin, Role, Scope, StoreError, Viewer, event::origin::is_from_replica,
         sending::Standing,
     },
     protocol::{Event, EventId, Filter, kinds, normal_url},

@@ -10,7 +10,7 @@ use crate::{
     clock::unix_now,
     pipeline::{
         Audience, DeferredSharing, LocalReason, Origin, Outcome, Placement, StoreError, Target,
-        refusals::Cause,
+        event::refusals::Cause,
     },
     protocol::EventId,
     store::{

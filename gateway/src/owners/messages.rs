@@ -11,8 +11,8 @@ use crate::{
     gossip::inbox::{self as transport, InboxConnection},
     pipeline::{
         ClientApp, LocalReason, Origin, PublishResult, RelayHost, StoreError, Target,
-        refusals::{Cause, Grounds, Subject},
-        viewer::parties,
+        event::refusals::{Cause, Grounds, Subject},
+        rights::viewer::parties,
     },
     protocol::{
         Event, PublicKey, Reason, hex,

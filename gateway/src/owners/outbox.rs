@@ -13,7 +13,8 @@ use super::{
 use crate::{
     clock::unix_now,
     pipeline::{
-        Audience, EventReader, LocalReason, Origin, StoreError, WayOut, context::is_outdated,
+        Audience, EventReader, LocalReason, Origin, StoreError, WayOut,
+        traits::store::context::is_outdated,
     },
     protocol::{Event, EventId, PublicKey, Reason, VerifiedEvent, context, kinds},
     store::owners::{

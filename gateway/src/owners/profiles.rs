@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::OwnerService;
 use crate::{
     pipeline::{
-        EventReader, LogEntry, LogTail, Origin, StoreError, Target, context::is_outdated,
-        origin::is_from_client,
+        EventReader, LogEntry, LogTail, Origin, StoreError, Target, event::origin::is_from_client,
+        traits::store::context::is_outdated,
     },
     protocol::context,
 };

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     pipeline::{
         StoreError,
-        context::{OUTDATED, is_outdated},
+        traits::store::context::{OUTDATED, is_outdated},
     },
     protocol::EventId,
     store::owners::{deferred_sharing::LocatedEvent, deliveries::Destination},

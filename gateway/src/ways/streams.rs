@@ -11,7 +11,7 @@ use crate::{
     commands::format::plain,
     pipeline::{
         StoreError,
-        origin::is_from_relay,
+        event::origin::is_from_relay,
         sending::{DropState, Exclusion, Standing},
     },
     protocol::normal_url,

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::{Asked, Details, Effort, Owed, OwedEvent, Recipient, Report, Way, Ways, mail};
 use crate::{
     gossip::MailReach,
-    pipeline::{Audience, StoreError, files::named_by, replicas::is_copied, sending::Standing},
+    pipeline::{
+        Audience, StoreError, replicas::is_copied, sending::Standing, traits::files::named_by,
+    },
     protocol::{EventId, TopicName},
     store::owners::deferred_sharing::LocatedEvent,
 };

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{StoreError, files::FOLDER};
+use nostr_gateway_pipeline::{StoreError, traits::files::FOLDER};
 use rusqlite::{
     Connection,
     backup::{Backup, StepResult},

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
     Audience, DiscardReason, Origin, Placement, Related, Viewer, placement::limit_of_deletion,
-    viewer::parties,
+    rights::viewer::parties,
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, params};

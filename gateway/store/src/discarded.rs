@@ -11,7 +11,9 @@ mod queue;
 pub(crate) mod release;
 mod tally;
 
-use nostr_gateway_pipeline::{Audience, DiscardReason, LocalReason, Placement, retry::Discard};
+use nostr_gateway_pipeline::{
+    Audience, DiscardReason, LocalReason, Placement, refetch::retry::Discard,
+};
 use nostr_gateway_protocol::{Event, EventId, TopicName, kinds::TopicPart};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, params};

@@ -8,7 +8,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Count, EventReader, IdSet, LogEntry, Placement, Scan, Scope, Seq, Span, StoreError, TopicIds,
-    Viewer, budget::Class, context::ByReference,
+    Viewer, budget::Class, traits::store::context::ByReference,
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, TopicName, kinds::TopicPart, private::mailbox::LoggedEvent,

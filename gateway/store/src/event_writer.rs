@@ -6,9 +6,9 @@ use nostr_gateway_pipeline::{
     Budgets, EventWriter, Origin, PeerId, Placement, Presence, Related, Removal, Seq, StoreError,
     Viewer, Write,
     budget::{Class, Pool},
-    retry::Discard,
-    review::{PendingReview, Queued},
+    refetch::retry::Discard,
     sending::Rejected,
+    traits::store::review::{PendingReview, Queued},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent};
 use nostr_gateway_sys::clock::unix_now;

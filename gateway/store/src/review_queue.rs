@@ -3,8 +3,8 @@
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     Audience, Origin, Placement, StoreError,
-    retry::StreamRetry,
-    review::{PendingReview, Queued, ReviewQueue, Waiting},
+    refetch::retry::StreamRetry,
+    traits::store::review::{PendingReview, Queued, ReviewQueue, Waiting},
 };
 use nostr_gateway_protocol::{EventId, Filter};
 use rusqlite::{Connection, OptionalExtension, Row, params};

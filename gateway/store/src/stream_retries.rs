@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use nostr_gateway_pipeline::{StoreError, retry::StreamRetry};
+use nostr_gateway_pipeline::{StoreError, refetch::retry::StreamRetry};
 use nostr_gateway_protocol::{EventId, Filter};
 use nostr_gateway_sys::{
     backoff::{doubled, with_jitter},
@@ -65,7 +65,7 @@ pub(crate) fn record(
         .execute([MAX_ROWS])
 }
 
-/// See [`nostr_gateway_pipeline::upstream_store::UpstreamStore::end_retries`].
+/// See [`nostr_gateway_pipeline::traits::store::upstream::UpstreamStore::end_retries`].
 pub(crate) fn end(
     connection: &Connection,
     origin: &str,

@@ -29,7 +29,7 @@ use std::sync::{
 use nostr_gateway_pipeline::{
     Count, EventReader, EventWriter, IdSet, Origin, Placement, Presence, Previous, Reach, Related,
     Removal, Role, Scan, ScanItem, Scope, Span, TopicIds, Viewer, Write, WriteOutcome,
-    retry::Discard,
+    refetch::retry::Discard,
 };
 use nostr_gateway_protocol::{
     Event, EventId, VerifiedEvent, kinds, kinds::TopicPart, test_events::Author,

@@ -14,11 +14,10 @@ use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnord
 use nostr_gateway_pipeline::{
     Candidate, EventReader, Ingest, Origin, Outcome, PrivateTopics, StreamRelay, Target,
     budget::{self, Class, Pool},
+    event::{origin::relay_name, refusals::Cause},
     metrics::Metrics,
-    moderation::Moderation,
-    origin::relay_name,
     refetch::{Refetch, Rule, Source},
-    refusals::Cause,
+    rights::moderation::Moderation,
 };
 use nostr_gateway_protocol::{
     Event, EventId, PublicKey, TopicName, compute_id, context::has_context, kinds, references,

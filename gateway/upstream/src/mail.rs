@@ -7,7 +7,9 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use nostr_gateway_pipeline::mail_relays::{LastCheck, MailConnection, MailRelays, RelayUse};
+use nostr_gateway_pipeline::traits::mail_relays::{
+    LastCheck, MailConnection, MailRelays, RelayUse,
+};
 use nostr_gateway_protocol::{Event, Filter, PublicKey, private::mailbox::RelayError};
 use nostr_gateway_sys::tasks::Tasks;
 use tokio::sync::watch;

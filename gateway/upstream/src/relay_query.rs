@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
-    owners::MAX_FRESH_AGE_S,
-    upstream_store::{EarlierReading, QueryPartId, Reading},
+    rights::owners::MAX_FRESH_AGE_S,
+    traits::store::upstream::{EarlierReading, QueryPartId, Reading},
 };
 use nostr_gateway_protocol::{Event, Filter, PublicKey, TopicName, context, kinds, stream_filter};
 use nostr_gateway_sys::clock::unix_now;

@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
     UpstreamStore,
     metrics::{Metrics, StreamOutcomeLabels},
     sending::{Moment, SendStore},
-    upstream_store::EarlierReading,
+    traits::store::upstream::EarlierReading,
 };
 use nostr_gateway_protocol::{OwnUrls, normal_url};
 use nostr_gateway_sys::tasks::Tasks;

@@ -9,7 +9,7 @@ use futures_util::TryStreamExt;
 use headers::HeaderMapExt;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::{HeaderMap, Response, StatusCode, body::Frame, http::request::Parts};
-use nostr_gateway_pipeline::files::{
+use nostr_gateway_pipeline::traits::files::{
     FileClient, FileHash, FileRights, LinkSecret, Notes, TopicFile,
 };
 use nostr_gateway_protocol::{PublicKey, hex};

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, body::Incoming, header::HeaderValue,
 };
-use nostr_gateway_pipeline::files::{FileClient, hash_in};
+use nostr_gateway_pipeline::traits::files::{FileClient, hash_in};
 
 pub(crate) use in_flight::Uploads;
 

@@ -2,7 +2,7 @@
 
 use data_encoding::BASE64_NOPAD;
 use hyper::{HeaderMap, StatusCode};
-use nostr_gateway_pipeline::files::{FileClient, FileHash};
+use nostr_gateway_pipeline::traits::files::{FileClient, FileHash};
 use nostr_gateway_protocol::{Event, PublicKey, VerifiedEvent, hex};
 use nostr_gateway_sys::clock::unix_now;
 
@@ -102,7 +102,7 @@ fn parse(header: &str) -> Option<VerifiedEvent> {
 #[cfg(test)]
 mod tests {
     use data_encoding::{BASE64, BASE64URL, BASE64URL_NOPAD};
-    use nostr_gateway_pipeline::files::FileRights;
+    use nostr_gateway_pipeline::traits::files::FileRights;
     use nostr_gateway_protocol::{OwnUrls, test_events::Author};
 
     use super::*;

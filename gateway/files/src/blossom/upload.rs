@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use http_body_util::{BodyExt, Limited};
 use hyper::{HeaderMap, StatusCode, body::Incoming};
-use nostr_gateway_pipeline::files::{
+use nostr_gateway_pipeline::traits::files::{
     FileChange, FileClient, FileHash, LinkSecret, NoteState, Notes, hash_in,
 };
 use nostr_gateway_protocol::{PublicKey, hex};

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use nostr_gateway_pipeline::{
     Audience, EphemeralEvent, EventReader, LogEntry, LogPage, Placement, PrivateTopics, Seq,
     WayOut,
+    event::origin::{is_from_replica, swarm_name},
     metrics::{CauseLabels, Metrics},
-    origin::{is_from_replica, swarm_name},
     replicas::ReplicaCopy,
 };
 use nostr_gateway_protocol::{Event, TopicName, frame::MAX_EPHEMERAL_BYTES};

@@ -11,7 +11,7 @@ use iroh::{
     EndpointAddr, EndpointId, RelayUrl, TransportAddr, address_lookup::memory::MemoryLookup,
 };
 use nostr_gateway_pipeline::{
-    PeerId, PeerStore, SavedPeer, StoreError, peer_store::MAX_PEERS_PER_TOPIC,
+    PeerId, PeerStore, SavedPeer, StoreError, traits::store::peers::MAX_PEERS_PER_TOPIC,
 };
 use nostr_gateway_protocol::private::MemberId;
 use nostr_gateway_sys::clock::unix_now;

@@ -11,7 +11,7 @@ use iroh::{
 };
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileHash, Holding, MAX_HOLDINGS},
+    traits::files::{FileHash, Holding, MAX_HOLDINGS},
 };
 use nostr_gateway_protocol::TopicName;
 use tokio::{io::AsyncReadExt, time::timeout};

@@ -19,7 +19,9 @@ use futures_util::future::BoxFuture;
 use iroh::{EndpointId, endpoint::Connection};
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileHash, FilePeers, FileResponse, FileSource, Holding, MemberScope, TopicFile},
+    traits::files::{
+        FileHash, FilePeers, FileResponse, FileSource, Holding, MemberScope, TopicFile,
+    },
 };
 use nostr_gateway_protocol::{TopicName, private::MemberId};
 use parking_lot::Mutex;

@@ -13,7 +13,7 @@ use iroh::{
 };
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileHash, FileResponse, TopicFile},
+    traits::files::{FileHash, FileResponse, TopicFile},
 };
 use nostr_gateway_protocol::TopicName;
 use tokio::{io::AsyncReadExt, time::timeout};

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, SeekFrom};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::endpoint::{Connection, RecvStream, SendStream};
-use nostr_gateway_pipeline::files::TopicFile;
+use nostr_gateway_pipeline::traits::files::TopicFile;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},

@@ -11,7 +11,7 @@ use iroh::{
     endpoint::{Incoming, IncomingAddr},
 };
 use nostr_gateway_pipeline::{
-    Candidate, Ingest, Origin, Outcome, Target, origin::INBOX, viewer::parties,
+    Candidate, Ingest, Origin, Outcome, Target, event::origin::INBOX, rights::viewer::parties,
 };
 use nostr_gateway_protocol::{
     Event,

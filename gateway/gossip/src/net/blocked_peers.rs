@@ -57,7 +57,7 @@ impl fmt::Debug for BlockedPeers {
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_pipeline::moderation::{Change, RuleList};
+    use nostr_gateway_pipeline::rights::moderation::{Change, RuleList};
 
     use super::*;
 

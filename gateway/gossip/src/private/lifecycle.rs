@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_pipeline::{SavedPrivateTopic, joined_topics::MAX_TOPICS};
+use nostr_gateway_pipeline::{SavedPrivateTopic, topics::joined::MAX_TOPICS};
 use nostr_gateway_protocol::{
     TopicName, hex,
     private::{

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nostr_gateway_pipeline::{LogEntry, Room, Seq, origin::is_from_client};
+use nostr_gateway_pipeline::{LogEntry, Room, Seq, event::origin::is_from_client};
 use nostr_gateway_protocol::{
     PublicKey,
     room::{MESSAGE_KINDS, RoomId, RoomKeys},

@@ -11,7 +11,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     PrivateTopics, QueryClient,
-    neighbor_queries::{Askable, MAX_LISTED, NeighborLookup, QueryStore},
+    traits::neighbor_queries::{Askable, MAX_LISTED, NeighborLookup, QueryStore},
 };
 use nostr_gateway_protocol::{Event, context, references::Reference};
 use nostr_gateway_sys::{leaky_bucket::LeakyBucket, recent_set::RecentSet};

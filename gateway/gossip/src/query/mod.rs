@@ -30,7 +30,7 @@ use std::{
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
     PrivateTopics,
-    neighbor_queries::{MAX_LISTED, SharedLookup},
+    traits::neighbor_queries::{MAX_LISTED, SharedLookup},
 };
 use nostr_gateway_protocol::{TopicName, references::Reference};
 use nostr_gateway_sys::tasks::Tasks;

@@ -17,8 +17,8 @@ use iroh::{
 };
 use nostr_gateway_pipeline::{
     Candidate, Ingest, Origin, Outcome, Target,
-    neighbor_queries::{Listed, QueryStore},
-    refusals::Cause,
+    event::refusals::Cause,
+    traits::neighbor_queries::{Listed, QueryStore},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use nostr_gateway_sys::{leaky_bucket::LeakyBucket, recent_set::RecentSet, tasks};

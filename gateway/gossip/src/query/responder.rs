@@ -14,7 +14,7 @@ use iroh::{
 use nostr_gateway_pipeline::{
     StoreError, WayOut,
     metrics::Metrics,
-    neighbor_queries::{AuthorFeed, Listed, Queried, QueryStore},
+    traits::neighbor_queries::{AuthorFeed, Listed, Queried, QueryStore},
 };
 use nostr_gateway_protocol::{EventId, TopicName};
 use nostr_gateway_sys::{clock::unix_now, leaky_bucket::LeakyBucket};

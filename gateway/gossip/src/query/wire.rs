@@ -1,8 +1,8 @@
 //! Wire format of queries and of their listings. Events are sent as in the response to a take.
 
-use nostr_gateway_pipeline::{
+use nostr_gateway_pipeline::traits::{
     neighbor_queries::{Listed, MAX_LISTED},
-    updates::{Events, Subject},
+    store::updates::{Events, Subject},
 };
 use nostr_gateway_protocol::{
     EventId, PublicKey, TopicName, context::Want, nip19::Address, references::Reference,

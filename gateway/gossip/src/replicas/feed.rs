@@ -7,7 +7,7 @@ use iroh::{
     endpoint::{RecvStream, SendStream},
 };
 use nostr_gateway_pipeline::{
-    Audience, LogEntry, LogTail, origin::is_from_replica, replicas::DecisionPage,
+    Audience, LogEntry, LogTail, event::origin::is_from_replica, replicas::DecisionPage,
 };
 use nostr_gateway_protocol::EventId;
 use tokio::time::{Instant, MissedTickBehavior, interval};

@@ -5,8 +5,8 @@ use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 use iroh::{EndpointId, endpoint::RecvStream};
 use nostr_gateway_pipeline::{
     PeerId,
-    moderation::RuleList,
     replicas::{DecisionPage, OperatorDecision},
+    rights::moderation::RuleList,
 };
 use nostr_gateway_sys::tasks::{self, OwnedTask};
 use tokio::time::{Instant, sleep, timeout};

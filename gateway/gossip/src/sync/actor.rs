@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use iroh::EndpointId;
-use nostr_gateway_pipeline::{LogEntry, LogPage, Seq, origin::swarm_name};
+use nostr_gateway_pipeline::{LogEntry, LogPage, Seq, event::origin::swarm_name};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::mpsc,

@@ -2,8 +2,10 @@
 
 use nostr_gateway_pipeline::{
     QueryClient,
-    neighbor_queries::{Askable, AuthorFeed, Listed, Queried},
-    updates::{Header, Subject, Update, UpdateFeed},
+    traits::{
+        neighbor_queries::{Askable, AuthorFeed, Listed, Queried},
+        store::updates::{Header, Subject, Update, UpdateFeed},
+    },
 };
 use nostr_gateway_protocol::{PublicKey, references::Reference};
 use tokio_util::sync::CancellationToken;

@@ -12,7 +12,7 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use iroh::address_lookup::memory::MemoryLookup;
 use nostr_gateway_pipeline::{
     JoinSource, JoinedTopics, PrivateTopics, SavedTopic, SecretError, SecretStore, StoreError,
-    TopicStore, VisitHandler, VisitPolicy, joined_topics::MAX_TOPICS,
+    TopicStore, VisitHandler, VisitPolicy, topics::joined::MAX_TOPICS,
 };
 use nostr_gateway_protocol::{
     TopicName, input,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Candidate, LocalReason, Origin, Owners, PeerId, PrivateTopics, Role, Routing, Target, Viewer,
-    origin::INBOX, viewer::parties,
+    event::origin::INBOX, rights::viewer::parties,
 };
 
 /// How much an event matters. Limits remove the lowest class first.

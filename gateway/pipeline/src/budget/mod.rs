@@ -34,7 +34,7 @@ pub use meter::Meter;
 
 use crate::{
     Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target, Viewer,
-    owners::MAX_FRESH_AGE_S, refusals::Cause, retry::Retries,
+    event::refusals::Cause, refetch::retry::Retries, rights::owners::MAX_FRESH_AGE_S,
 };
 
 const OVER_BUDGET: &str = "over the budget for strangers (budget.strangers_bytes)";

@@ -6,7 +6,9 @@ use nostr_gateway_protocol::{Event, Prefix, TopicName, VerifiedEvent};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::Ingest;
-use crate::{DiscardReason, Outcome, budget::Class, refusals::Cause, retry::Discard};
+use crate::{
+    DiscardReason, Outcome, budget::Class, event::refusals::Cause, refetch::retry::Discard,
+};
 
 /// The event's id or signature is wrong.
 #[derive(Debug)]

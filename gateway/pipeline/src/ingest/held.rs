@@ -8,10 +8,10 @@ use crate::{
     Audience, DiscardReason, Namespace, Origin, Outcome, PendingReview, ReviewQueue, StoreError,
     Target,
     budget::Admission,
-    refusals::{Cause, Grounds, Subject},
-    retry::{Discard, StreamRetry},
-    review::JobVerdict,
+    event::refusals::{Cause, Grounds, Subject},
+    refetch::retry::{Discard, StreamRetry},
     sending::Rejected,
+    traits::store::review::JobVerdict,
 };
 
 impl Ingest {

@@ -4,10 +4,8 @@
 use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits};
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{Candidate, Ingest};
-use crate::{
-    Origin, Target, WayOut, answer::Answer, placement, refusals::Cause, replicas::ReplicaCopy,
-};
+use super::{Candidate, Ingest, answer::Answer};
+use crate::{Origin, Target, WayOut, event::refusals::Cause, placement, replicas::ReplicaCopy};
 
 /// Age limit of a request to vanish that names a URL that is not configured.
 const MAX_VANISH_AGE_S: u64 = 600;

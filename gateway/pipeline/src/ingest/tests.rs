@@ -11,9 +11,11 @@ use crate::{
     Context, Decision, Direction, JoinedTopics, Placement, PolicyWorker, Presence, Related,
     Removal, Routes, StoreError, Viewer, Withheld, Write, WriteOutcome,
     config::LimitsConfig,
+    event::{
+        origin::PeerId,
+        refusals::{Refusal, RefusalSink},
+    },
     metrics::EventLabels,
-    origin::PeerId,
-    refusals::{Refusal, RefusalSink},
 };
 
 /// A writer that commits when the test tells it to.
@@ -77,7 +79,7 @@ impl EventWriter for Slow {
         unreachable!("nothing is removed")
     }
 
-    fn record_discarded(&self, _event: &VerifiedEvent, _: crate::retry::Discard) {}
+    fn record_discarded(&self, _event: &VerifiedEvent, _: crate::refetch::retry::Discard) {}
 }
 
 struct Open;

@@ -3,7 +3,7 @@
 use nostr_gateway_protocol::TopicName;
 
 use super::Placing;
-use crate::{Audience, LocalReason, Placement, Remark, files};
+use crate::{Audience, LocalReason, Placement, Remark, traits::files};
 
 impl Placing<'_> {
     pub(super) fn remark_on_new(&self, placement: &Placement) -> Option<Remark> {

@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use crate::{StoreError, moderation::RuleList};
+use crate::{StoreError, rights::moderation::RuleList};
 
 /// The lists that replicas share. The names are saved and sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

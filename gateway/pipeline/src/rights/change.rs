@@ -2,8 +2,10 @@
 
 use nostr_gateway_protocol::PublicKey;
 
-use super::{Ban, Edit, PreviousRights, RestoredConfigs, Right, Snapshot, restore};
-use crate::{StoreError, moderation::MAX_ENTRIES};
+use super::{
+    Ban, Edit, PreviousRights, RestoredConfigs, Right, Snapshot, moderation::MAX_ENTRIES, restore,
+};
+use crate::StoreError;
 
 /// Each owner costs retention some work in every round.
 const MAX_OWNERS: usize = 100;

@@ -4,10 +4,8 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use nostr_gateway_protocol::{OwnUrls, PublicKey, TopicName, room::RoomId};
 
-use super::{AccessRule, Ban, Right, RightState, Snapshot, TopicFacts};
-use crate::{
-    Identity, QueryClient, Role, Scope, Viewer, WriterId, files::FileRights, viewer::ClientHeaders,
-};
+use super::{AccessRule, Ban, Right, RightState, Snapshot, TopicFacts, viewer::ClientHeaders};
+use crate::{Identity, QueryClient, Role, Scope, Viewer, WriterId, traits::files::FileRights};
 
 /// What a client asks to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

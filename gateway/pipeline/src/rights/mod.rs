@@ -13,12 +13,16 @@ pub mod config;
 mod connection;
 mod decide;
 mod describe;
+pub mod moderation;
+pub mod owners;
 mod restore;
 mod right;
 mod saved;
+pub mod sites;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+pub mod viewer;
 mod writer;
 
 use std::{

@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{Event, TopicName, context::PROFILE_KINDS, kinds, st
 use super::{KeptBack, KeptBackCause, Moment, Period, PublishCursor, SendSettings, SharedProgress};
 use crate::{
     EphemeralEvent, LogEntry, Origin, Previous, PrivateTopics, Seq, StreamRelay, WayOut,
-    origin::{is_fetched, is_from_relay, is_from_replica},
+    event::origin::{is_fetched, is_from_relay, is_from_replica},
 };
 
 const NARROWED: &str = "the stream was changed while it waited, and no longer selects it";

@@ -13,7 +13,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     StoreError,
-    hiding::{HidingStore, Selection},
+    event::hiding::{HidingStore, Selection},
 };
 use nostr_gateway_protocol::{Filter, PublicKey};
 use parking_lot::Mutex;

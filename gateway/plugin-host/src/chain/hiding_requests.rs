@@ -17,7 +17,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     Context,
-    hiding::{Effects, Hide, Selection},
+    event::hiding::{Effects, Hide, Selection},
 };
 use nostr_gateway_protocol::Event;
 use parking_lot::{Condvar, Mutex};

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
     Context, Decision, ExternalAnswer, ExternalQuery,
-    hiding::{Effects, Hide},
+    event::hiding::{Effects, Hide},
 };
 use nostr_gateway_protocol::{EventId, Reason, TopicName, VerifiedEvent};
 

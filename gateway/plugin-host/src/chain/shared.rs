@@ -10,7 +10,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use nostr_gateway_pipeline::{Direction, metrics::PluginIdLabels, retry::RetryRequest};
+use nostr_gateway_pipeline::{Direction, metrics::PluginIdLabels, refetch::retry::RetryRequest};
 use nostr_gateway_protocol::Filter;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};

@@ -4,7 +4,7 @@ use std::{mem, sync::Arc, time::Instant};
 
 use nostr_gateway_pipeline::{
     Context, Decision, Direction, ExternalAnswer, PolicyStep, PolicyWorker, Withheld,
-    hiding::Effects, wait_for_decision,
+    event::hiding::Effects, wait_for_decision,
 };
 use nostr_gateway_protocol::{Reason, TopicName, VerifiedEvent};
 

@@ -4,7 +4,7 @@ use std::{sync::mpsc, time::Duration};
 
 use nostr_gateway_pipeline::{
     Audience, Candidate, Context, Decision, Direction, EventWriter, Outcome, PendingReview,
-    Placement, PolicyWorker, Presence, StoreError, Target, Write, refusals::Cause,
+    Placement, PolicyWorker, Presence, StoreError, Target, Write, event::refusals::Cause,
 };
 use nostr_gateway_protocol::{Event, Prefix, VerifiedEvent, kinds::Class};
 

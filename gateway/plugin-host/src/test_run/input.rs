@@ -9,8 +9,8 @@ use std::{
 use nostr_gateway_pipeline::{
     ClientQuery, Direction, Origin, PeerId, PrivateTopics, QueryVerb, Role, RotationMember,
     RotationQuery, Viewer,
-    http::{HttpError, HttpResponse, parse_url},
-    viewer::ClientHeaders,
+    rights::viewer::ClientHeaders,
+    traits::plugins::http::{HttpError, HttpResponse, parse_url},
 };
 use nostr_gateway_protocol::{Event, Filter, PublicKey, TopicName, VerifiedEvent, compute_id};
 use serde::Deserialize;

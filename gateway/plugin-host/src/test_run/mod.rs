@@ -17,7 +17,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     EventWriter, Ingest, JoinedTopics, Policy, Presence, ReviewQueue, RotationPolicy, StoreError,
-    VisitPolicy, hiding::HidingStore,
+    VisitPolicy, event::hiding::HidingStore,
 };
 use nostr_gateway_protocol::EventId;
 use nostr_gateway_sys::clock;

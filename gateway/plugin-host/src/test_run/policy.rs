@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
-    Context, Decision, Direction, JoinedTopics, Policy, PolicyWorker, Withheld, hiding::Effects,
+    Context, Decision, Direction, JoinedTopics, Policy, PolicyWorker, Withheld,
+    event::hiding::Effects,
 };
 use nostr_gateway_protocol::{TopicName, VerifiedEvent};
 use parking_lot::Mutex;

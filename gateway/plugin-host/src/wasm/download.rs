@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::http::{self, HttpError};
+use nostr_gateway_pipeline::traits::plugins::http::{self, HttpError};
 use parking_lot::Mutex;
 
 use crate::wasm::{call_error::CallError, instance::Instance, plugin::Plugin};

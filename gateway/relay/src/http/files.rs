@@ -10,8 +10,8 @@ use hyper::{
     header::{HOST, HeaderValue, ORIGIN, REFERER, USER_AGENT},
 };
 use nostr_gateway_pipeline::{
-    files::{FileClient, hash_in},
     rights::{self, Resource, file_rights},
+    traits::files::{FileClient, hash_in},
 };
 use nostr_gateway_protocol::TopicName;
 use url::Url;

@@ -4,7 +4,7 @@ use std::{error::Error, fmt::Display, net::IpAddr, sync::Arc};
 
 use nostr_gateway_pipeline::{
     audit::Actor,
-    moderation::{Change, RuleList},
+    rights::moderation::{Change, RuleList},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -3,9 +3,11 @@
 use nostr_gateway_pipeline::{
     PeerId, StoreError,
     audit::Actor,
-    moderation::{Change, ChangeError, RuleList},
     replicas::{DecisionList, ListChange, OperatorDecision},
-    rights::{Ban, Right, RightsChange, RightsError},
+    rights::{
+        Ban, Right, RightsChange, RightsError,
+        moderation::{Change, ChangeError, RuleList},
+    },
 };
 use nostr_gateway_protocol::{EventId, Network, PublicKey};
 use serde_json::json;

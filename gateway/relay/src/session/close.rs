@@ -5,7 +5,7 @@ use std::{future::poll_fn, task::Poll, time::Duration};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     Scope, Visit,
-    refusals::{Cause, Grounds},
+    event::refusals::{Cause, Grounds},
     rights::CloseCause,
 };
 use nostr_gateway_protocol::{

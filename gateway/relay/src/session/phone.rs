@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::StreamExt;
 use nostr_gateway_pipeline::{
     Scope,
-    refusals::Cause,
+    event::refusals::Cause,
     rights::{CloseCause, Right, RightState},
 };
 use nostr_gateway_protocol::{

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use nostr_gateway_pipeline::{
     Candidate, ClientApp, Origin, Outcome, PublishResult, Scope, Target,
-    owners::explained,
-    refusals::{Cause, Grounds, Subject},
+    event::refusals::{Cause, Grounds, Subject},
+    rights::owners::explained,
 };
 use nostr_gateway_protocol::{Event, EventId, Reason, client_message};
 

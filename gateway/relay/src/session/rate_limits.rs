@@ -1,6 +1,6 @@
 //! Applies rate limits to a session's messages, and answers those that exceed them.
 
-use nostr_gateway_pipeline::{QueryClient, refusals::Cause};
+use nostr_gateway_pipeline::{QueryClient, event::refusals::Cause};
 use nostr_gateway_protocol::{
     Reason,
     client_message::{self, ClientMessage, MessageError},

@@ -1,6 +1,6 @@
 //! Records the events that a session refuses before they reach the pipeline.
 
-use nostr_gateway_pipeline::refusals::{Cause, Grounds, Subject};
+use nostr_gateway_pipeline::event::refusals::{Cause, Grounds, Subject};
 use nostr_gateway_protocol::{Event, Reason, client_message::MessageError};
 
 use super::Session;

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use futures_util::FutureExt;
 use nostr_gateway_pipeline::{
     ClientQuery, Origin, QueryClient, QueryVerb, ScanItem, Scope, Seq, StoreError,
-    neighbor_queries::missed_references,
+    traits::neighbor_queries::missed_references,
 };
 use nostr_gateway_protocol::{
     Event, Filter, Prefix, Reason,

@@ -1,6 +1,6 @@
 //! Refuses the events that would change a room.
 
-use nostr_gateway_pipeline::refusals::Cause;
+use nostr_gateway_pipeline::event::refusals::Cause;
 use nostr_gateway_protocol::{Event, Prefix, Reason, room};
 
 use super::Session;

@@ -205,7 +205,7 @@ async fn a_start_waits_for_a_keychain_that_asks_for_each_entry() {
 
 #[test]
 fn the_longest_secret_fits_into_the_windows_store() {
-    let longest = nostr_gateway_pipeline::secrets::MAX_SECRET_BYTES;
+    let longest = nostr_gateway_pipeline::traits::secrets::MAX_SECRET_BYTES;
     assert!(BASE64_NOPAD.encode_len(longest) <= 2_560);
 }
 

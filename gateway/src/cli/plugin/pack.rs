@@ -12,7 +12,7 @@ use crate::{
         format::escaped,
         plugin::secrets::{secret_paths, secrets_in_comment},
     },
-    pipeline::http,
+    pipeline::traits::plugins::http,
     plugins::{
         CompileCache,
         package::install::{Package, archive},

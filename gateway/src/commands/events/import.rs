@@ -20,7 +20,7 @@ use crate::{
     },
     pipeline::{
         Audience, Candidate, Origin, Outcome, Target,
-        refusals::{Cause, Grounds, Subject},
+        event::refusals::{Cause, Grounds, Subject},
     },
     protocol::{Event, Prefix, PublicKey, Reason, TopicName, kinds, limits::MAX_EVENT_BYTES},
 };

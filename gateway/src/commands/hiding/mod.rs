@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     page::Role,
-    pipeline::{Audience, Placement, hiding},
+    pipeline::{Audience, Placement, event::hiding},
     protocol::{Event, EventId, PublicKey, TopicName},
     store::{HiddenEvent, Release},
     tasks,

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::{
     commands::{CommandError, Context, execution::Steps},
     gossip::SyncProgress,
-    pipeline::files::MemberScope,
+    pipeline::traits::files::MemberScope,
     plural::pluralize,
     protocol::TopicName,
 };

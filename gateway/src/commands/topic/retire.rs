@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::files::files_are;
 use crate::{
     commands::{Audited, Command, CommandError, Context, format::escaped, lost_files},
-    pipeline::files::MemberScope,
+    pipeline::traits::files::MemberScope,
     plural::pluralize,
     protocol::TopicName,
     ways::Recipient,

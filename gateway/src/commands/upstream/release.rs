@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     commands::{Audited, Command, CommandError, Context, Needs},
-    pipeline::{hiding::HidingStore, sending::KeptBackCause},
+    pipeline::{event::hiding::HidingStore, sending::KeptBackCause},
     plural::pluralize,
     store::Release,
     tasks,

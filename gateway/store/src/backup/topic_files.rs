@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nostr_gateway_pipeline::files::{FOLDER, FileHash};
+use nostr_gateway_pipeline::traits::files::{FOLDER, FileHash};
 use nostr_gateway_protocol::hex;
 use rusqlite::Connection;
 use sha2::{Digest, Sha256};

@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nostr_gateway_pipeline::files::FOLDER;
+use nostr_gateway_pipeline::traits::files::FOLDER;
 use nostr_gateway_sys::{clock::unix_now, files::rename};
 
 use crate::sqlite;

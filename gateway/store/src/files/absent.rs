@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use nostr_gateway_pipeline::{
     StoreError,
-    files::{FOLDER, FileFacts, FileHash},
+    traits::files::{FOLDER, FileFacts, FileHash},
 };
 use nostr_gateway_protocol::{PublicKey, hex};
 use sha2::{Digest, Sha256};

@@ -2,7 +2,7 @@
 
 use nostr_gateway_pipeline::{
     PeerId,
-    files::{FileFacts, FileHash, FileNote, NoteState, NoteTime, Upload},
+    traits::files::{FileFacts, FileHash, FileNote, NoteState, NoteTime, Upload},
 };
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::{Connection, Row};

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use nostr_gateway_pipeline::{
     budget::DiskPressure,
-    files::{
+    traits::files::{
         FileChange, FileFacts, FileHash, FileStore, LinkSecret, NamingTopic, Notes, Stored,
         TopicFile,
     },

@@ -2,8 +2,8 @@
 
 use nostr_gateway_pipeline::{
     Audience, LogEntry, Origin, PendingReview, StoreError, Write,
-    files::{FileHash, has_web_link, named_by},
-    origin::is_from_replica,
+    event::origin::is_from_replica,
+    traits::files::{FileHash, has_web_link, named_by},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension};

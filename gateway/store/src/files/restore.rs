@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_pipeline::{StoreError, files::FileHash};
+use nostr_gateway_pipeline::{StoreError, traits::files::FileHash};
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use rusqlite::Connection;
 

@@ -4,7 +4,7 @@
 //! instead, so such an event is hidden again when it returns, and so are its reposts. In `hidden`, an empty `plugin`
 //! stands for the operator.
 
-use nostr_gateway_pipeline::hiding::Hide;
+use nostr_gateway_pipeline::event::hiding::Hide;
 use nostr_gateway_protocol::{Event, EventId, PublicKey, embedded::originals};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::Connection;

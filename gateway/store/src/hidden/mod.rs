@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
     LogEntry, Origin, Write, WriteOutcome,
-    hiding::{Hidden, Hide},
+    event::hiding::{Hidden, Hide},
 };
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use nostr_gateway_sys::clock::unix_now;

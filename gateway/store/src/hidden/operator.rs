@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
-    Audience, Placement, Seq, StoreError, hiding::Hide, replicas::DecisionList,
+    Audience, Placement, Seq, StoreError, event::hiding::Hide, replicas::DecisionList,
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, params};

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nostr_gateway_pipeline::{
     LookupBudget, Origin, Role, Seq, StoreError, Viewer,
-    hiding::{Hide, HidingChange, HidingStore, Selection, StoredEvent},
+    event::hiding::{Hide, HidingChange, HidingStore, Selection, StoredEvent},
 };
 use nostr_gateway_protocol::{Filter, PublicKey, VerifiedEvent};
 use rusqlite::{Connection, OptionalExtension};

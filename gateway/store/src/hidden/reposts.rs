@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nostr_gateway_pipeline::{StoreError, hiding::Hide, moderation::RuleList};
+use nostr_gateway_pipeline::{StoreError, event::hiding::Hide, rights::moderation::RuleList};
 use nostr_gateway_protocol::{
     Event, EventId,
     embedded::{REPOST_KINDS, copies, originals},

@@ -5,7 +5,7 @@
 
 use std::{collections::HashSet, sync::atomic::Ordering};
 
-use nostr_gateway_pipeline::{DiscardReason, StoreError, retry::RetryRequest};
+use nostr_gateway_pipeline::{DiscardReason, StoreError, refetch::retry::RetryRequest};
 use nostr_gateway_protocol::PublicKey;
 
 use super::{Maintenance, selection::Evictor};

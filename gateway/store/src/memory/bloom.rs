@@ -9,7 +9,7 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwap;
-pub(crate) use nostr_gateway_pipeline::updates::prefix;
+pub(crate) use nostr_gateway_pipeline::traits::store::updates::prefix;
 use parking_lot::Mutex;
 
 /// Capacity of the first layer. Each further one has twice as much.

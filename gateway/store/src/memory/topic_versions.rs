@@ -5,7 +5,11 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
-use nostr_gateway_pipeline::{Seq, Span, files::FileHash, refetch::Rule, retry::Released};
+use nostr_gateway_pipeline::{
+    Seq, Span,
+    refetch::{Rule, retry::Released},
+    traits::files::FileHash,
+};
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OptionalExtension};

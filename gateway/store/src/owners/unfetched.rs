@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_pipeline::{Owners, StoreError, viewer::parties};
+use nostr_gateway_pipeline::{Owners, StoreError, rights::viewer::parties};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use rusqlite::Connection;
 

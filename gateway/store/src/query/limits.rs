@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, time::Instant};
 
-use nostr_gateway_pipeline::{ScanSender, StoreError, scan::ScanStopped};
+use nostr_gateway_pipeline::{ScanSender, StoreError, traits::store::scan::ScanStopped};
 
 /// Why a query ended early.
 #[derive(Debug)]

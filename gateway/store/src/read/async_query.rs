@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use nostr_gateway_pipeline::{QueryClient, StoreError, scan::TimeSharing as _};
+use nostr_gateway_pipeline::{QueryClient, StoreError, traits::store::scan::TimeSharing as _};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 

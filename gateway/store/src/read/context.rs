@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Audience, StoreError,
-    context::{ByReference, Referenced},
+    traits::store::context::{ByReference, Referenced},
 };
 use nostr_gateway_protocol::{
     Event, EventId, PublicKey, TopicName,

@@ -1,6 +1,6 @@
 //! Decides what neighbors may learn about a stored event.
 
-use nostr_gateway_pipeline::{Audience, neighbor_queries::Listed};
+use nostr_gateway_pipeline::{Audience, traits::neighbor_queries::Listed};
 use nostr_gateway_protocol::{EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension};
 

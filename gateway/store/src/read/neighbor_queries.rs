@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
     Audience, Seq,
-    neighbor_queries::{Askable, AuthorFeed, Listed, MAX_LISTED, Queried, QueryStore},
-    updates::{Header, Subject, Update, UpdateFeed},
+    traits::{
+        neighbor_queries::{Askable, AuthorFeed, Listed, MAX_LISTED, Queried, QueryStore},
+        store::updates::{Header, Subject, Update, UpdateFeed},
+    },
 };
 use nostr_gateway_protocol::{Event, EventId, PublicKey, TopicName, references::Reference};
 use rusqlite::{Connection, params};

@@ -16,7 +16,7 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender};
-use nostr_gateway_pipeline::{QueryClient, StoreError, scan::TimeSharing};
+use nostr_gateway_pipeline::{QueryClient, StoreError, traits::store::scan::TimeSharing};
 use nostr_gateway_sys::{address_space, tasks};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::Connection;

@@ -1,4 +1,4 @@
-//! The store's side of [updates](nostr_gateway_pipeline::updates), the short notices that an event is obsolete.
+//! The store's side of [updates](nostr_gateway_pipeline::traits::store::updates), the short notices that an event is obsolete.
 //!
 //! For sending, [`next`] lists them, and [`source_of`] finds the signed event behind one. For receiving, [`has_copy`]
 //! and [`copies_after`] find the stored events that a neighbor's updates may concern.
@@ -7,8 +7,12 @@ use std::ops::RangeInclusive;
 
 use nostr_gateway_pipeline::{
     Seq,
-    neighbor_queries::{Listed, MAX_LISTED},
-    updates::{Events, FeedPosition, Header, Subject, Update, UpdateFeed, UpdateScope, prefix},
+    traits::{
+        neighbor_queries::{Listed, MAX_LISTED},
+        store::updates::{
+            Events, FeedPosition, Header, Subject, Update, UpdateFeed, UpdateScope, prefix,
+        },
+    },
 };
 use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Params};

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use nostr_gateway_pipeline::refusals::{Cause, Refusal, Source};
+use nostr_gateway_pipeline::event::refusals::{Cause, Refusal, Source};
 use nostr_gateway_protocol::PublicKey;
 
 /// Sporadic refusals per minute. At the total rate, 100,000 of them span 13 hours.

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nostr_gateway_pipeline::refusals::{Cause, Refusal};
+use nostr_gateway_pipeline::event::refusals::{Cause, Refusal};
 use nostr_gateway_protocol::{EventId, PublicKey};
 use nostr_gateway_sys::files;
 use rusqlite::{Connection, Row, params};

@@ -18,7 +18,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     StoreError,
-    refusals::{Refusal, RefusalSink},
+    event::refusals::{Refusal, RefusalSink},
 };
 use nostr_gateway_sys::tasks;
 use parking_lot::{Condvar, Mutex};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use nostr_gateway_pipeline::refusals::{Cause, Grounds, Source, Subject};
+use nostr_gateway_pipeline::event::refusals::{Cause, Grounds, Source, Subject};
 use nostr_gateway_protocol::{EventId, PublicKey, Reason};
 
 use super::*;

@@ -4,7 +4,7 @@
 
 use std::{collections::HashSet, fs, io, path::Path};
 
-use nostr_gateway_pipeline::files::{FOLDER, FileHash};
+use nostr_gateway_pipeline::traits::files::{FOLDER, FileHash};
 use nostr_gateway_protocol::hex;
 use nostr_gateway_sys::files::rename;
 use rusqlite::Connection;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nostr_gateway_pipeline::{
     DiscardReason, Removal, StoreError,
-    hiding::Hide,
+    event::hiding::Hide,
     replicas::{DecisionList, OperatorDecision},
 };
 use nostr_gateway_protocol::{EventId, PublicKey, TopicName};

@@ -7,8 +7,8 @@ use std::collections::HashSet;
 
 use nostr_gateway_pipeline::{
     Origin, StoreError, Write,
-    review::FROM_REMOVED_MEMBER,
     sending::{KeptBack, KeptBackCause},
+    traits::store::review::FROM_REMOVED_MEMBER,
 };
 use nostr_gateway_protocol::{
     Event, EventId, PublicKey, TopicName,

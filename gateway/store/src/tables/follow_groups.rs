@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     StoreError,
-    follow_store::{FollowStore, GroupPurpose, MAX_GROUPS, PostTimes, RelayPostTimes, SavedGroup},
+    traits::store::follows::{
+        FollowStore, GroupPurpose, MAX_GROUPS, PostTimes, RelayPostTimes, SavedGroup,
+    },
 };
 use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::clock::unix_now;

@@ -3,8 +3,8 @@
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     DiscardReason, StoreError,
-    moderation::{Change, ModerationStore, RuleList, Stored},
     refetch::Subject,
+    rights::moderation::{Change, ModerationStore, RuleList, Stored},
 };
 use nostr_gateway_protocol::EventId;
 use rusqlite::Connection;

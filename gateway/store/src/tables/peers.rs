@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     PeerId, PeerStore, SavedPeer, StoreError,
-    peer_store::{MAX_PEERS_PER_TOPIC, MAX_SAVED_PEERS},
+    traits::store::peers::{MAX_PEERS_PER_TOPIC, MAX_SAVED_PEERS},
 };
 use nostr_gateway_protocol::TopicName;
 

@@ -2,7 +2,8 @@
 //! that peer turns out to be removed, the event moves to the review queue, so that it is not passed on.
 
 use nostr_gateway_pipeline::{
-    Audience, DiscardReason, PeerId, PendingReview, StoreError, Write, review::FROM_REMOVED_MEMBER,
+    Audience, DiscardReason, PeerId, PendingReview, StoreError, Write,
+    traits::store::review::FROM_REMOVED_MEMBER,
 };
 use nostr_gateway_protocol::{EventId, TopicName};
 use nostr_gateway_sys::clock::unix_now;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Span, StoreError,
-    origin::relay_name,
+    event::origin::relay_name,
     refetch::{Entry, Source},
-    upstream_store::{
+    traits::store::upstream::{
         AuthorsByRelay, EarlierReading, MAX_CURSORS, MAX_SPANS, QueryPartId, Reading, Receipt,
         SavedLimit, StreamRelay, UpstreamStore,
     },

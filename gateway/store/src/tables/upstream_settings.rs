@@ -2,7 +2,7 @@
 
 use nostr_gateway_pipeline::{
     refetch::Rule,
-    upstream_store::{EarlierReading, Reading},
+    traits::store::upstream::{EarlierReading, Reading},
 };
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::{Connection, OptionalExtension};

@@ -1,6 +1,6 @@
 //! Cached events obey the same rules as those that are read from the database.
 
-use nostr_gateway_pipeline::hiding::Hide;
+use nostr_gateway_pipeline::event::hiding::Hide;
 
 use super::*;
 

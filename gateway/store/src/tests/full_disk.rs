@@ -5,10 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::problems::ProblemSource;
 use nostr_gateway_pipeline::{
     SavedPrivateTopic, TopicStore,
-    moderation::{Change, ModerationStore, RuleList},
+    problems::ProblemSource,
+    rights::moderation::{Change, ModerationStore, RuleList},
 };
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use nostr_gateway_pipeline::{
     DiscardReason,
-    moderation::{Change, ModerationStore, RuleList},
+    rights::moderation::{Change, ModerationStore, RuleList},
 };
 
 use super::*;

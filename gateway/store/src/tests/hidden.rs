@@ -2,7 +2,7 @@
 
 use nostr_gateway_pipeline::{
     Previous, StreamRelay,
-    hiding::{Hidden, Hide, HidingChange, HidingStore, Selection},
+    event::hiding::{Hidden, Hide, HidingChange, HidingStore, Selection},
     sending::SendStore,
 };
 

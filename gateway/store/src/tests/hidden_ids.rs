@@ -1,6 +1,6 @@
 //! Tests the limit on the operator's decisions that outlive their events.
 
-use nostr_gateway_pipeline::hiding::Hide;
+use nostr_gateway_pipeline::event::hiding::Hide;
 
 use super::*;
 

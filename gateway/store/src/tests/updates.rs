@@ -2,8 +2,10 @@
 
 use nostr_gateway_pipeline::{
     LocalReason,
-    neighbor_queries::QueryStore,
-    updates::{Update, UpdateFeed, UpdateScope},
+    traits::{
+        neighbor_queries::QueryStore,
+        store::updates::{Update, UpdateFeed, UpdateScope},
+    },
 };
 
 use super::*;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use nostr_gateway_pipeline::{
     Span, StoreError,
-    upstream_store::{MAX_SPANS, QueryPartId, StreamRelay, UpstreamStore},
+    traits::store::upstream::{MAX_SPANS, QueryPartId, StreamRelay, UpstreamStore},
 };
 use nostr_gateway_sys::clock::unix_now;
 use tokio::time::Instant;

@@ -4,7 +4,7 @@
 use nostr_gateway_pipeline::{
     Span, StoreError,
     refetch::{Entry, Source, Subject},
-    upstream_store::QueryPartId,
+    traits::store::upstream::QueryPartId,
 };
 use nostr_gateway_protocol::{Event, EventId, Filter, embedded::REPOST_KINDS};
 use nostr_gateway_sys::clock::unix_now;

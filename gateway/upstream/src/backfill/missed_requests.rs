@@ -1,7 +1,7 @@
 //! Fetches the requests to delete or to vanish from an absence that was longer than a query's history. They may
 //! concern events that the query has fetched before.
 
-use nostr_gateway_pipeline::{Span, StoreError, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{Span, StoreError, traits::store::upstream::QueryPartId};
 use nostr_gateway_protocol::{Filter, kinds};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::sync::Mutex as AsyncMutex;

@@ -25,7 +25,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     EventReader, Span, StoreError, Target,
-    upstream_store::{QueryPartId, StreamRelay, UpstreamStore},
+    traits::store::upstream::{QueryPartId, StreamRelay, UpstreamStore},
 };
 use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
 use parking_lot::Mutex;

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, mem};
 
-use nostr_gateway_pipeline::{Span, StoreError, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{Span, StoreError, traits::store::upstream::QueryPartId};
 use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::clock::unix_now;
 use tokio::sync::Mutex as AsyncMutex;

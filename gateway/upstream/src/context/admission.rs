@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use nostr_gateway_pipeline::{
     StoreError,
     budget::{self, Class},
-    context::{ByReference, Referenced},
+    traits::store::context::{ByReference, Referenced},
 };
 use nostr_gateway_protocol::{
     Event, PublicKey,

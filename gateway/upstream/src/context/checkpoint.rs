@@ -1,6 +1,6 @@
 //! Saves which notes of a query a relay has been asked about, and when it was last asked about the old ones.
 
-use nostr_gateway_pipeline::{Seq, Span, StoreError, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{Seq, Span, StoreError, traits::store::upstream::QueryPartId};
 
 use super::LIVE_S;
 use crate::relay::UpstreamRelay;

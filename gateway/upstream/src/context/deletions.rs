@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use nostr_gateway_pipeline::{
     Span, StoreError,
-    upstream_store::{AuthorsByRelay, QueryPartId},
+    traits::store::upstream::{AuthorsByRelay, QueryPartId},
 };
 use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::clock::unix_now;

@@ -35,7 +35,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    StoreError, StreamRelay, sending::SendSettings, upstream_store::QueryPartId,
+    StoreError, StreamRelay, sending::SendSettings, traits::store::upstream::QueryPartId,
 };
 use nostr_gateway_protocol::{Event, context::Want};
 use parking_lot::Mutex;

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use nostr_gateway_pipeline::{
-    Audience, LocalReason, Role, Scope, Seq, Span, StoreError, Viewer, origin::is_from_relay,
-    upstream_store::QueryPartId,
+    Audience, LocalReason, Role, Scope, Seq, Span, StoreError, Viewer,
+    event::origin::is_from_relay, traits::store::upstream::QueryPartId,
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter,

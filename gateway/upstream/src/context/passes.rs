@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{Seq, StoreError, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{Seq, StoreError, traits::store::upstream::QueryPartId};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::time::Instant;
 

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_pipeline::{Origin, StoreError, context::Referenced, origin::is_from_relay};
+use nostr_gateway_pipeline::{
+    Origin, StoreError, event::origin::is_from_relay, traits::store::context::Referenced,
+};
 use nostr_gateway_protocol::{
     Filter, PublicKey,
     context::{self, PROFILE_KINDS, Want},

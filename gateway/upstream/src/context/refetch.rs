@@ -1,6 +1,8 @@
 //! Saves how far the context of a query's notes has been requested again, after entries of the journal.
 
-use nostr_gateway_pipeline::{Span, StoreError, refetch::Source, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{
+    Span, StoreError, refetch::Source, traits::store::upstream::QueryPartId,
+};
 
 use crate::relay::UpstreamRelay;
 

@@ -10,7 +10,8 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Audience, EventReader, LocalReason, LogEntry, LogTail, Seq, StreamRelay, origin::is_from_relay,
+    Audience, EventReader, LocalReason, LogEntry, LogTail, Seq, StreamRelay,
+    event::origin::is_from_relay,
 };
 use nostr_gateway_protocol::{Event, context::Want, normal_url};
 use nostr_gateway_sys::recent_set::RecentSet;

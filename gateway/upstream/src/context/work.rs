@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{StoreError, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{StoreError, traits::store::upstream::QueryPartId};
 use nostr_gateway_protocol::{PublicKey, context::Want};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use nostr_gateway_pipeline::{follow_store::GroupPurpose, upstream_store::AuthorsByRelay};
+use nostr_gateway_pipeline::traits::store::{follows::GroupPurpose, upstream::AuthorsByRelay};
 use nostr_gateway_protocol::PublicKey;
 
 use super::{

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_pipeline::follow_store::{PostTimes, RelayPostTimes};
+use nostr_gateway_pipeline::traits::store::follows::{PostTimes, RelayPostTimes};
 use nostr_gateway_protocol::PublicKey;
 use parking_lot::Mutex;
 

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{StoreError, context::Referenced};
+use nostr_gateway_pipeline::{StoreError, traits::store::context::Referenced};
 use nostr_gateway_protocol::{PublicKey, context::Want, nip19::Address, references::Reference};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::time::Instant;

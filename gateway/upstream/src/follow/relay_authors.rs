@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use nostr_gateway_pipeline::{SavedGroup, follow_store::GroupPurpose, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{
+    SavedGroup,
+    traits::store::{follows::GroupPurpose, upstream::QueryPartId},
+};
 use nostr_gateway_protocol::{
     Filter, PublicKey,
     context::{MENTION_KINDS, PROFILE_KINDS},

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_pipeline::{SavedGroup, follow_store::GroupPurpose};
+use nostr_gateway_pipeline::{SavedGroup, traits::store::follows::GroupPurpose};
 
 use super::{author_lists::AuthorLists, relay_address::RelayAddress};
 

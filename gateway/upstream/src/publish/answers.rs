@@ -11,8 +11,9 @@ use std::{
 
 use nostr_gateway_pipeline::{
     EventReader, LogEntry, Origin, Role, Scope, Seq, StoreError, StreamRelay, Viewer,
-    context::Referenced, origin::is_from_relay, sending::Chosen, sending::PublishSelection,
-    sending::SendSettings,
+    event::origin::is_from_relay,
+    sending::{Chosen, PublishSelection, SendSettings},
+    traits::store::context::Referenced,
 };
 use nostr_gateway_protocol::{
     Event, Filter, PublicKey,

@@ -3,9 +3,9 @@
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     EventReader, LogEntry, Receipt, Seq, StoreError,
-    context::{OUTDATED, is_outdated},
-    origin::is_from_client,
+    event::origin::is_from_client,
     sending::PublishSelection,
+    traits::store::context::{OUTDATED, is_outdated},
 };
 use nostr_gateway_sys::clock::unix_now;
 use tokio::task::coop::unconstrained;

@@ -10,7 +10,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     EphemeralEvent, LogEntry, Previous, Seq,
-    origin::is_from_swarm,
+    event::origin::is_from_swarm,
     sending::{DropCause, DroppedEvent, LowWatermark, SharedProgress},
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
     LogEntry, StoreError, budget,
-    context::Referenced,
     sending::{Chosen, DropCause, DropState},
+    traits::store::context::Referenced,
 };
 use nostr_gateway_protocol::{context, kinds};
 use nostr_gateway_sys::clock::unix_now;

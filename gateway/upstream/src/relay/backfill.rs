@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{Span, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{Span, traits::store::upstream::QueryPartId};
 use nostr_gateway_sys::{backoff::doubled, clock::unix_now};
 use tokio::{
     sync::watch,

@@ -12,7 +12,7 @@ mod tally;
 use std::{collections::HashSet, future::poll_fn, task::Poll, time::Duration};
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use nostr_gateway_pipeline::{Span, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{Span, traits::store::upstream::QueryPartId};
 use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{

@@ -15,7 +15,7 @@ use futures_util::future::OptionFuture;
 use nostr_gateway_pipeline::{
     EventReader, PrivateTopics, Target,
     metrics::Metrics,
-    upstream_store::{QueryPartId, StreamRelay, UpstreamStore},
+    traits::store::upstream::{QueryPartId, StreamRelay, UpstreamStore},
 };
 use nostr_gateway_protocol::{TopicName, context::Want};
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer, tasks::Tasks};

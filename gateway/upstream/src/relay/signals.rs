@@ -5,7 +5,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use nostr_gateway_pipeline::{Span, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{Span, traits::store::upstream::QueryPartId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

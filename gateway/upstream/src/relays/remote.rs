@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::upstream_store::SavedLimit;
+use nostr_gateway_pipeline::traits::store::upstream::SavedLimit;
 use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use nostr_gateway_pipeline::mail_relays::MailConnection;
+use nostr_gateway_pipeline::traits::mail_relays::MailConnection;
 use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::tasks::Tasks;
 use nostr_sdk::{Event, Keys};

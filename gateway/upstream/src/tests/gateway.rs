@@ -7,10 +7,9 @@ use nostr_gateway_pipeline::{
     Origin, Outcome, Policy, PolicyWorker, PrivateTopics, Role, Routes, Routing, ScanItem, Scope,
     StartIngest, Target, Withheld,
     config::LimitsConfig,
-    hiding::{Hide, HidingChange, HidingStore, Selection},
+    event::hiding::{Hide, HidingChange, HidingStore, Selection},
     metrics::Metrics,
-    moderation::Change,
-    rights::{Ban, RightsChange, RightsWriter},
+    rights::{Ban, RightsChange, RightsWriter, moderation::Change},
 };
 use nostr_gateway_protocol::{Filter, PublicKey, TopicName, VerifiedEvent, limits::Limits};
 use nostr_gateway_store::{StorageConfig, Store, StoreSetup};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use nostr_gateway_pipeline::{
-    moderation::{Change, RuleList},
     problems::{ProblemCode, ProblemSource},
+    rights::moderation::{Change, RuleList},
 };
 use nostr_sdk::Keys;
 use serde_json::json;

@@ -18,14 +18,16 @@ use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{
     Count, EventReader, FollowStore, IdSet, LogEntry, Placement, Receipt, SavedGroup, Scan,
     ScanItem, Scope, Seq, Span, StoreError, StreamRelay, TopicIds, UpstreamStore, Viewer,
-    context::ByReference,
-    follow_store::RelayPostTimes,
     refetch::{Entry, Source},
     sending::{
         Answers, DropCause, DropState, DropSummary, DroppedEvent, LiveProgress, PublishCursor,
         SendStore, SendingStream,
     },
-    upstream_store::{EarlierReading, QueryPartId, Reading, SavedLimit},
+    traits::store::{
+        context::ByReference,
+        follows::RelayPostTimes,
+        upstream::{EarlierReading, QueryPartId, Reading, SavedLimit},
+    },
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, TopicName, kinds::TopicPart, references::Reference,
@@ -162,7 +164,7 @@ impl<T: UpstreamStore> UpstreamStore for Instantaneous<T> {
         record_reading(stream: Arc<str>, reading: Reading) -> EarlierReading;
         save_receipts(url: Arc<str>, receipts: Vec<Receipt>) -> ();
         refetch_entries(source: Source, after: u64) -> Vec<Entry>;
-        authors_by_relay(stream: Arc<str>) -> nostr_gateway_pipeline::upstream_store::AuthorsByRelay;
+        authors_by_relay(stream: Arc<str>) -> nostr_gateway_pipeline::traits::store::upstream::AuthorsByRelay;
         waiting_events(key: StreamRelay) -> Vec<nostr_gateway_protocol::Event>;
         waiting_ids(key: StreamRelay) -> Vec<EventId>;
         due_retries(key: StreamRelay, before: u64, max: usize) -> Vec<EventId>;

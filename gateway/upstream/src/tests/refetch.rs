@@ -11,7 +11,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     Context, Decision, Direction, EventWriter, Policy, PolicyWorker, Removal, Withheld,
-    moderation::{Change, RuleList},
+    rights::moderation::{Change, RuleList},
     sending::SendStore,
 };
 use nostr_gateway_protocol::{EventId, PublicKey, Reason, TopicName, VerifiedEvent};

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::hiding::HidingStore;
+use nostr_gateway_pipeline::event::hiding::HidingStore;
 use nostr_gateway_protocol::Filter;
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Tests of the fetch schedule: fairness between peers, bounded queues, retries and excluded peers.
 
 use iroh::SecretKey;
-use nostr_gateway_pipeline::refusals::Cause;
+use nostr_gateway_pipeline::event::refusals::Cause;
 use nostr_gateway_protocol::Reason;
 
 use super::*;

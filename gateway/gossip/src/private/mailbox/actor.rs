@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, stream};
 use nostr_gateway_pipeline::{
-    Candidate, Origin, Outcome, PeerId, StoreError, Target, refusals::Cause,
+    Candidate, Origin, Outcome, PeerId, StoreError, Target, event::refusals::Cause,
 };
 use nostr_gateway_protocol::{
     Event,

@@ -19,7 +19,9 @@ use std::{
 };
 
 use ed25519_dalek::SigningKey;
-use nostr_gateway_pipeline::{EventReader, PeerId, Seq, StoreError, mail_relays::MailRelays};
+use nostr_gateway_pipeline::{
+    EventReader, PeerId, Seq, StoreError, traits::mail_relays::MailRelays,
+};
 use nostr_gateway_protocol::private::{
     MemberId,
     epochs::StepContext,

@@ -6,7 +6,7 @@ use futures_util::{
     FutureExt,
     future::{join_all, ready},
 };
-use nostr_gateway_pipeline::mail_relays::{MailRelays, RelayUse};
+use nostr_gateway_pipeline::traits::mail_relays::{MailRelays, RelayUse};
 use nostr_gateway_protocol::{
     TopicName,
     private::mailbox::{ConsentError, Mailbox, Probe, RelayError, RelayFailure},

@@ -3,7 +3,7 @@
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, stream::BoxStream};
-use nostr_gateway_pipeline::mail_relays::{MailConnection, MailRelays, RelayUse};
+use nostr_gateway_pipeline::traits::mail_relays::{MailConnection, MailRelays, RelayUse};
 use nostr_gateway_protocol::{
     Event, Filter,
     private::mailbox::{Action, RelayError, Request},

@@ -12,7 +12,7 @@ use iroh::endpoint::{RecvStream, SendStream};
 use nostr_gateway_pipeline::{
     Audience, LogEntry, LogTail,
     budget::Class,
-    neighbor_queries::{Listed, MAX_LISTED},
+    traits::neighbor_queries::{Listed, MAX_LISTED},
 };
 use nostr_gateway_protocol::{
     Event, TopicName,

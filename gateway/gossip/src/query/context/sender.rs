@@ -11,8 +11,10 @@ use iroh::{
 };
 use nostr_gateway_pipeline::{
     Audience, EventReader, LogTail, StoreError,
-    context::Referenced,
-    neighbor_queries::{Listed, MAX_LISTED},
+    traits::{
+        neighbor_queries::{Listed, MAX_LISTED},
+        store::context::Referenced,
+    },
 };
 use nostr_gateway_protocol::{
     TopicName,

@@ -6,7 +6,7 @@ use iroh::{
     EndpointId,
     endpoint::{Connection, RecvStream, SendStream},
 };
-use nostr_gateway_pipeline::joined_topics::MAX_TOPICS;
+use nostr_gateway_pipeline::topics::joined::MAX_TOPICS;
 use nostr_gateway_protocol::TopicName;
 use tokio::{
     io::BufReader,

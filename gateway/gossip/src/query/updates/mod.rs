@@ -1,7 +1,7 @@
 //! Brings deletions and newer versions to the copies that no reconciliation reaches: those in other topics or in
 //! none, and those that are older than the window.
 //!
-//! Each neighbor streams short [`Update`](nostr_gateway_pipeline::updates::Update)s for its public events: first
+//! Each neighbor streams short [`Update`](nostr_gateway_pipeline::traits::store::updates::Update)s for its public events: first
 //! for the stored ones, then for new ones. A gateway asks for the signed event only if it has such a copy.
 
 pub(super) mod received;

@@ -9,7 +9,7 @@ use std::{
 use iroh::EndpointId;
 use nostr_gateway_pipeline::{
     Seq,
-    updates::{Header, Rank, Update},
+    traits::store::updates::{Header, Rank, Update},
 };
 use parking_lot::Mutex;
 

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
-use nostr_gateway_pipeline::{
+use nostr_gateway_pipeline::traits::{
     neighbor_queries::{Listed, MAX_LISTED},
-    updates::Update,
+    store::updates::Update,
 };
 use nostr_gateway_protocol::Event;
 use nostr_gateway_sys::{backoff::Backoff, clock::unix_now};

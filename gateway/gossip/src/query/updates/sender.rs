@@ -6,9 +6,9 @@ use iroh::{
     EndpointId,
     endpoint::{RecvStream, SendStream},
 };
-use nostr_gateway_pipeline::{
+use nostr_gateway_pipeline::traits::{
     neighbor_queries::MAX_LISTED,
-    updates::{UpdateFeed, UpdateScope},
+    store::updates::{UpdateFeed, UpdateScope},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

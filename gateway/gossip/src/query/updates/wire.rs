@@ -1,8 +1,8 @@
 //! Wire format of a page of updates.
 
-use nostr_gateway_pipeline::{
+use nostr_gateway_pipeline::traits::{
     neighbor_queries::MAX_LISTED,
-    updates::{Rank, Update},
+    store::updates::{Rank, Update},
 };
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -36,7 +36,7 @@ pub async fn read_page(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<Upda
 
 #[cfg(test)]
 mod tests {
-    use nostr_gateway_pipeline::updates::{Events, Subject};
+    use nostr_gateway_pipeline::traits::store::updates::{Events, Subject};
 
     use super::*;
 

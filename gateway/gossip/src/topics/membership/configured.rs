@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nostr_gateway_pipeline::{JoinSource, joined_topics::MAX_TOPICS};
+use nostr_gateway_pipeline::{JoinSource, topics::joined::MAX_TOPICS};
 use nostr_gateway_protocol::TopicName;
 use nostr_gateway_sys::clock::unix_now;
 

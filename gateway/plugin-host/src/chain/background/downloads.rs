@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use nostr_gateway_pipeline::http::parse_url;
+use nostr_gateway_pipeline::traits::plugins::http::parse_url;
 use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::{
     backoff::{Backoff, with_jitter},

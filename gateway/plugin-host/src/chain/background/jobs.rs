@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::try_join_all, stream};
 use nostr_gateway_pipeline::{
-    Context, Direction, Origin, PendingReview, StoreError, review::JobVerdict,
+    Context, Direction, Origin, PendingReview, StoreError, traits::store::review::JobVerdict,
 };
 use nostr_gateway_protocol::Reason;
 use parking_lot::Mutex;

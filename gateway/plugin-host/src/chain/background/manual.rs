@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::{Ingest, ReviewQueue, StoreError, http::parse_url};
+use nostr_gateway_pipeline::{Ingest, ReviewQueue, StoreError, traits::plugins::http::parse_url};
 use tokio::time::Instant;
 use url::Url;
 

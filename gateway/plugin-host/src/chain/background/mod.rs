@@ -12,7 +12,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::{Ingest, Namespace, ReviewQueue, StoreError, review::JobVerdict};
+use nostr_gateway_pipeline::{
+    Ingest, Namespace, ReviewQueue, StoreError, traits::store::review::JobVerdict,
+};
 use nostr_gateway_sys::tasks::{self, OwnedTask};
 
 pub use manual::ManualBackground;

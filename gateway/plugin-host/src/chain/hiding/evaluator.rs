@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use nostr_gateway_pipeline::{
     Context, Direction, LookupBudget,
-    hiding::{Hide, HidingChange, StoredEvent},
+    event::hiding::{Hide, HidingChange, StoredEvent},
 };
 use nostr_gateway_protocol::Prefix;
 

@@ -6,7 +6,7 @@ mod runner;
 
 use std::{io, ops::ControlFlow, sync::Arc};
 
-use nostr_gateway_pipeline::hiding::{HidingStore, Selection};
+use nostr_gateway_pipeline::event::hiding::{HidingStore, Selection};
 use nostr_gateway_sys::tasks;
 
 pub use pass::{Applied, ApplyError, Example};

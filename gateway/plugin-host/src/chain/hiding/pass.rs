@@ -8,7 +8,7 @@ use std::{
 
 use nostr_gateway_pipeline::{
     Seq, StoreError,
-    hiding::{Hide, Selection, StoredEvent},
+    event::hiding::{Hide, Selection, StoredEvent},
 };
 use nostr_gateway_protocol::{EventId, PublicKey};
 use parking_lot::MutexGuard;

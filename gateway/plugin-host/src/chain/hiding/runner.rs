@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nostr_gateway_pipeline::hiding::{HidingStore, Selection};
+use nostr_gateway_pipeline::event::hiding::{HidingStore, Selection};
 
 use super::{
     evaluator::Evaluator,

@@ -1,6 +1,6 @@
 //! Validates manifests.
 
-use nostr_gateway_pipeline::{http::parse_url, settings::checks::is_plugin_id};
+use nostr_gateway_pipeline::{settings::checks::is_plugin_id, traits::plugins::http::parse_url};
 
 use super::{Capability, LimitsOfCall, Manifest, ManifestError, World, limits, scope::Way};
 

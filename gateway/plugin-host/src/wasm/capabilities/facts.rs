@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nostr_gateway_pipeline::{PeerId, viewer::ClientHeaders};
+use nostr_gateway_pipeline::{PeerId, rights::viewer::ClientHeaders};
 use nostr_gateway_protocol::{Event, PublicKey, VerifiedEvent};
 use serde_json::json;
 use wasmtime::component::HasSelf;

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use nostr_gateway_pipeline::hiding::{Hide, Selection};
+use nostr_gateway_pipeline::event::hiding::{Hide, Selection};
 use nostr_gateway_protocol::{PublicKey, TopicName};
 use parking_lot::Mutex;
 use wasmtime::component::HasSelf;

@@ -2,7 +2,9 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use nostr_gateway_pipeline::http::{Addresses, HttpError, HttpRequest, HttpResponse, parse_url};
+use nostr_gateway_pipeline::traits::plugins::http::{
+    Addresses, HttpError, HttpRequest, HttpResponse, parse_url,
+};
 use nostr_gateway_sys::clock;
 use parking_lot::Mutex;
 use url::Url;

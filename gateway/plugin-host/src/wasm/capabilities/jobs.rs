@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nostr_gateway_pipeline::{hiding::Selection, review::JobVerdict};
+use nostr_gateway_pipeline::{event::hiding::Selection, traits::store::review::JobVerdict};
 use nostr_gateway_protocol::{Event, EventId, Filter};
 use tokio_util::sync::CancellationToken;
 use wasmtime::component::HasSelf;

@@ -24,7 +24,8 @@ use std::{
 
 use arc_swap::ArcSwap;
 use nostr_gateway_pipeline::{
-    Budgets, Lookup, Namespace, Owners, PrivateTopics, StoreError, http::HttpClient,
+    Budgets, Lookup, Namespace, Owners, PrivateTopics, StoreError,
+    traits::plugins::http::HttpClient,
 };
 use nostr_gateway_protocol::PublicKey;
 use parking_lot::Mutex;

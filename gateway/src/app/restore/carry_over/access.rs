@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::Merge;
 use crate::{
     app::restore::configuration,
-    pipeline::{
+    pipeline::rights::{
+        PreviousRights, RightsChange,
         moderation::{Change, RuleList},
-        rights::{PreviousRights, RightsChange},
     },
     protocol::TopicName,
     store::restore::Aside,

@@ -7,7 +7,9 @@ use futures_util::future::join_all;
 use super::Merge;
 use crate::{
     files,
-    pipeline::{Audience, Candidate, EventWriter, Origin, Placement, Target, files::FOLDER},
+    pipeline::{
+        Audience, Candidate, EventWriter, Origin, Placement, Target, traits::files::FOLDER,
+    },
     protocol::{TopicName, hex, kinds},
     store::restore::{Aside, StoredRequest},
 };

@@ -12,7 +12,7 @@ use crate::{
     metrics::Metrics,
     pipeline::{
         EventWriter, Ingest, JoinedTopics, Moderation, PrivateTopics, Routes, Routing, StartIngest,
-        refusals::Refusals,
+        event::refusals::Refusals,
     },
     plugins::{
         HostServices,

@@ -2,7 +2,7 @@
 
 use nostr_gateway_pipeline::{
     DiscardReason::{self, Failed, Rejected},
-    retry::{Discard, RetryRequest},
+    refetch::retry::{Discard, RetryRequest},
 };
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use nostr_gateway_pipeline::{
     Audience, LocalReason, LogEntry, Placement, Previous, Reach, Seq, Write, WriteOutcome,
-    origin::is_from_client,
+    event::origin::is_from_client,
 };
 use nostr_gateway_protocol::{Event, TopicName, kinds::TopicPart};
 use rusqlite::{Connection, params};

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_pipeline::{StoreError, follow_store::GroupPurpose};
+use nostr_gateway_pipeline::{StoreError, traits::store::follows::GroupPurpose};
 use nostr_gateway_sys::clock::unix_now;
 use tokio::{
     sync::mpsc,

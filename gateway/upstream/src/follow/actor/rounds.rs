@@ -7,7 +7,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    IdSet, Role, Scope, StoreError, Viewer, upstream_store::AuthorsByRelay,
+    IdSet, Role, Scope, StoreError, Viewer, traits::store::upstream::AuthorsByRelay,
 };
 use nostr_gateway_protocol::{Filter, PublicKey};
 use nostr_gateway_sys::clock::unix_now;

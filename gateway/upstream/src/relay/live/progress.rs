@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use nostr_gateway_pipeline::{Span, upstream_store::QueryPartId};
+use nostr_gateway_pipeline::{Span, traits::store::upstream::QueryPartId};
 use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::clock::unix_now;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nostr_gateway_pipeline::upstream_store::QueryPartId;
+use nostr_gateway_pipeline::traits::store::upstream::QueryPartId;
 use nostr_gateway_sys::backoff::doubled;
 use tokio::time::Instant;
 

@@ -11,7 +11,9 @@ use hyper::{
     header::{self, HeaderValue},
 };
 use hyper_util::rt::TokioIo;
-use nostr_gateway_pipeline::http::{Addresses, HttpClient, HttpError, HttpRequest, HttpResponse};
+use nostr_gateway_pipeline::traits::plugins::http::{
+    Addresses, HttpClient, HttpError, HttpRequest, HttpResponse,
+};
 use url::Position;
 
 use super::{RelayClientError, RelayClientOptions, connect};

@@ -1,6 +1,6 @@
 //! Reads a relay's information document (NIP-11), and keeps only plausible values.
 
-use nostr_gateway_pipeline::http::HttpRequest;
+use nostr_gateway_pipeline::traits::plugins::http::HttpRequest;
 use serde_json::Value;
 use url::Url;
 

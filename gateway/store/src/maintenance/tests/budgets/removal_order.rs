@@ -1,6 +1,6 @@
 //! Tests the order in which limits of number and size remove events.
 
-use nostr_gateway_pipeline::hiding::Hide;
+use nostr_gateway_pipeline::event::hiding::Hide;
 
 use super::*;
 use crate::tests::write_from;

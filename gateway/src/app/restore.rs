@@ -17,7 +17,7 @@ use crate::{
     secrets::SecretsError,
     store::{
         backup::{self, BackupError, CONFIGURATION},
-        sqlite,
+        database::sqlite,
     },
 };
 pub use carry_over::carry_over;

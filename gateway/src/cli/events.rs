@@ -24,7 +24,7 @@ use crate::{
     config, files,
     plural::pluralize,
     secrets,
-    store::sqlite,
+    store::database::sqlite,
 };
 
 const SQLITE_HEAD: &[u8] = b"SQLite format 3\0";

@@ -31,7 +31,7 @@ use crate::{
     },
     plural::pluralize,
     protocol::TopicName,
-    store::sqlite,
+    store::database::sqlite,
     tasks,
 };
 use chunks::{ChunkReader, ImportChunk};

@@ -31,7 +31,7 @@ use crate::{
     plugins::PluginSummary,
     plural::pluralize,
     secrets,
-    store::damage,
+    store::database::damage,
     upstream::StreamReport,
 };
 

@@ -37,51 +37,27 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests read and damage files"))]
 
-mod accounts;
-mod audience;
 pub mod backup;
 pub mod config;
-mod connections;
-pub mod damage;
 pub mod data_dir;
-mod deletion_targets;
-mod deliverers;
-mod discarded;
-mod event_reader;
-mod event_rows;
-mod event_writer;
-mod expired_versions;
+pub mod database;
+mod events;
 mod files;
-mod hidden;
 mod maintenance;
 mod memory;
-mod notify;
-mod open;
 pub mod owners;
-mod peer_names;
 mod problems;
 mod query;
 mod read;
-mod readable_log;
-mod refetch;
 pub mod refusals;
-mod removed_private;
 pub mod repair;
 mod replicas;
 pub mod restore;
-pub mod restore_rules;
-mod review_queue;
 mod search;
 mod sending;
-pub mod sqlite;
 mod start;
-mod stream_retries;
 mod tables;
 mod tag_index;
-mod tag_keys;
-mod topic_members;
-mod totals;
-mod versions;
 pub mod waiting;
 mod write;
 
@@ -96,17 +72,21 @@ use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-pub use accounts::AccountUse;
 pub use config::{RetentionConfig, StorageConfig};
-pub use discarded::Tally;
+pub use database::open::OpenError;
+pub use events::{
+    accounts::AccountUse,
+    discarded::Tally,
+    hidden::operator::{HiddenEvent, HiddenPage},
+};
 pub use files::absent::AbsentFiles;
-pub use hidden::operator::{HiddenEvent, HiddenPage};
 pub use maintenance::dry_run::{
     EventSummary, KindSummaries, RetentionForecast, RetentionSettings, forecast_retention,
 };
-pub use open::OpenError;
-pub use read::neighbor_queries::NeighborQueries;
-pub use readable_log::{ReadableLog, SeqSet};
+pub use read::{
+    neighbor_queries::NeighborQueries,
+    readable_log::{ReadableLog, SeqSet},
+};
 pub use sending::{KeptBackMark, Release};
 pub use start::StoreSetup;
 pub use tables::{
@@ -118,11 +98,11 @@ pub use tables::{
     upstream::UpstreamTables,
 };
 
+use events::totals::WHOLE_STORE;
 use maintenance::{Checkpointing, Maintenance, MaintenanceHandle, RetentionFilter};
 use memory::{Loading, MemoryIndex, recent_log::RecentLog};
 use read::pool::Readers;
 use search::IndexerHandle;
-use totals::WHOLE_STORE;
 use write::{
     outage::Failing,
     queue::{WriteCommand, WriteQueue},
@@ -149,8 +129,8 @@ pub struct Store {
     on_disk: DurableSeq,
     stored_at_start: u64,
     retention_filter: RetentionFilter,
-    refusals: Arc<discarded::DiscardQueue>,
-    tallies: discarded::TallyCache,
+    refusals: Arc<events::discarded::DiscardQueue>,
+    tallies: events::discarded::TallyCache,
     running_time: waiting::RunningTime,
     private: PrivateTopics,
     background: Mutex<Background>,
@@ -233,9 +213,9 @@ impl Store {
         rules: i64,
         enforced: nostr_gateway_pipeline::sending::PluginScopes,
     ) -> Result<(), StoreError> {
-        let connection = open::reader(&self.data_dir.join("gateway.db"))?;
+        let connection = database::open::reader(&self.data_dir.join("gateway.db"))?;
         let forgotten =
-            discarded::set_rules_fingerprint(&connection, &self.writes, rules, enforced)?;
+            events::discarded::set_rules_fingerprint(&connection, &self.writes, rules, enforced)?;
         if forgotten > 0 {
             tracing::info!(
                 events = forgotten,
@@ -255,7 +235,8 @@ impl Store {
     /// # Errors
     /// When the database cannot be read.
     pub async fn count_events(&self) -> Result<u64, StoreError> {
-        let total = |connection: &Connection| Ok(totals::total(connection, WHOLE_STORE, |_| true)?);
+        let total =
+            |connection: &Connection| Ok(events::totals::total(connection, WHOLE_STORE, |_| true)?);
         self.query(total).await.map(|total| total.events)
     }
 
@@ -263,7 +244,7 @@ impl Store {
     /// When the database cannot be read.
     pub async fn count_topic_events(&self, topic: TopicName) -> Result<u64, StoreError> {
         self.query(move |connection| match query::topic_number(connection, &topic)? {
-            Some(number) => Ok(totals::total(connection, number, |_| true)?.events),
+            Some(number) => Ok(events::totals::total(connection, number, |_| true)?.events),
             None => Ok(0),
         })
         .await
@@ -314,7 +295,7 @@ impl Store {
 
     /// The size of all database files, in bytes.
     pub fn bytes(&self) -> u64 {
-        sqlite::sizes(&self.data_dir)
+        database::sqlite::sizes(&self.data_dir)
     }
 
     /// Changes after events were deleted, banned, hidden or shown again, which subscriptions do not report.

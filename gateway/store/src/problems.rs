@@ -12,8 +12,7 @@ use nostr_gateway_sys::plural::pluralize;
 
 use crate::{
     Store,
-    review_queue::QueueUse,
-    waiting::{Downtimes, Wait},
+    waiting::{Downtimes, Wait, review_queue::QueueUse},
     write::{outage::Cause, wal_sync::NEEDS_RESTART},
 };
 

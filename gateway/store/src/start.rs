@@ -11,16 +11,15 @@ use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
 
 use crate::{
-    Background, OpenError, StorageConfig, Store, audience,
+    Background, OpenError, StorageConfig, Store,
     config::Durability,
-    connections,
+    database::{connections, open, sqlite},
+    events::audience,
     maintenance::{self, RetentionFilter},
     memory::{Loading, MemoryIndex, recent_log::RecentLog},
-    open,
     read::{long_query_throttle::LongQueryThrottle, pool::Readers},
     replicas,
     search::{self, IndexerConfig},
-    sqlite,
     tables::SmallTables,
     tag_index::TagWriter,
     write::{

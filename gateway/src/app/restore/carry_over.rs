@@ -25,8 +25,10 @@ use crate::{
     relay,
     store::{
         data_dir::DataDir,
-        restore::Aside,
-        restore_rules::{Rule, Step, TABLES},
+        restore::{
+            Aside,
+            rules::{Rule, Step, TABLES},
+        },
     },
 };
 use secrets::Secrets;

@@ -12,7 +12,7 @@ use crate::{
     data_dir::{self, network},
     gossip::doctor::{CheckResult, CheckStatus},
     permissions::{Insecure, Trust},
-    store::sqlite,
+    store::database::sqlite,
 };
 
 const SPACE: &str = "disk space";

@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 use crate::store::{
     backup::{BackupError, BackupFile},
-    sqlite,
+    database::sqlite,
 };
 
 /// Files that are saved with the database. `secrets.age` is encrypted; `keyring.json` lists the entries in

@@ -15,7 +15,7 @@ use rusqlite::Connection;
 use sha2::{Digest, Sha256};
 
 use super::BackupError;
-use crate::sqlite;
+use crate::database::sqlite;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 

@@ -11,7 +11,7 @@ use rusqlite::{Connection, OptionalExtension};
 use sha2::{Digest, Sha256};
 
 use super::{BackupError, BackupFile, CONFIGURATION, TABLE, copy_all, topic_files};
-use crate::{damage, sqlite};
+use crate::database::{damage, sqlite};
 
 /// The files with the secrets of a gateway.
 const SECRETS: [&str; 3] = ["secrets.age", "secrets.key", "keyring.json"];

@@ -20,7 +20,7 @@ use std::{
 use nostr_gateway_pipeline::traits::files::FOLDER;
 use nostr_gateway_sys::{clock::unix_now, files::rename};
 
-use crate::sqlite;
+use crate::database::sqlite;
 
 /// Prefixes for the name of the folder with the old files. With the second, secrets and plugins stay in place.
 pub const BEFORE_RESTORE: &str = "before-restore-";

@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{PublicKey, hex};
 use sha2::{Digest, Sha256};
 
 use super::facts;
-use crate::{open, tables::rights};
+use crate::{database::open, tables::rights};
 
 /// The files that were uploaded or delivered, and are not on the disk.
 pub struct AbsentFiles {

@@ -9,7 +9,10 @@ use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension};
 
 use super::{execute, topic};
-use crate::{Store, event_rows, memory::topic_versions::ChangeTracker, replicas, review_queue};
+use crate::{
+    Store, events::event_rows, memory::topic_versions::ChangeTracker, replicas,
+    waiting::review_queue,
+};
 
 /// The value of `files` in the table `state` when all notes are indexed.
 const COMPLETE: i64 = i64::MAX;

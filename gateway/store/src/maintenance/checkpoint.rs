@@ -15,10 +15,9 @@ use rusqlite::{Connection, OpenFlags, config::DbConfig};
 use super::{database_flush::DatabaseFlush, vacuum::file_size};
 use crate::{
     config::Durability,
-    memory::recent_log::RecentLog,
-    notify::StopFlag,
+    database::sqlite,
+    memory::{notify::StopFlag, recent_log::RecentLog},
     read::long_query_throttle::LongQueryThrottle,
-    sqlite,
     write::wal_sync::{DurableSeq, Unsettled},
 };
 

@@ -15,7 +15,7 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{CHUNK, Maintenance, rule::Rule, selection::Evictor};
 use crate::{
-    accounts, audience, event_rows,
+    events::{accounts, audience, event_rows},
     memory::{self, topic_versions::ChangeTracker},
     write::queue::WriteCommand,
 };

@@ -13,10 +13,10 @@ use rusqlite::{Connection, params};
 
 use super::{Maintenance, selection::Evictor};
 use crate::{
+    database::open,
+    events::totals::{self, WHOLE_STORE},
     memory::{Rebuilding, topic_versions::ChangeTracker},
-    open,
     replicas::decisions,
-    totals::{self, WHOLE_STORE},
     write::{queue::WriteCommand, tombstones},
 };
 

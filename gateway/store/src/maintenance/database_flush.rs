@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::sqlite;
+use crate::database::sqlite;
 
 /// A handle to the database file, which is opened by the first flush. Most gateways never need one.
 pub(super) struct DatabaseFlush {

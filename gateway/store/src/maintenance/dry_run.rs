@@ -28,13 +28,15 @@ use super::{
     vacuum,
 };
 use crate::{
-    accounts::{self, AccountUse},
-    audience,
     config::{EMPTY_DATABASE_BYTES, RetentionConfig, StorageConfig},
-    open,
+    database::open,
+    events::{
+        accounts::{self, AccountUse},
+        audience,
+        totals::{self, Total, WHOLE_STORE},
+    },
     tables::rights::LISTED_KEYS,
     tag_index::TagTail,
-    totals::{self, Total, WHOLE_STORE},
 };
 
 /// Large, because each step reads past the events that earlier ones have marked.

@@ -18,7 +18,7 @@ use super::{
     selection::{CUTOFF_MARGIN_S, Evictor},
     used_lists,
 };
-use crate::{
+use crate::events::{
     accounts::{self, AccountUse},
     discarded,
 };

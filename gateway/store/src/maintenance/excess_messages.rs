@@ -7,7 +7,7 @@ use super::{
     rule::Rule,
     selection::{self, Evictor},
 };
-use crate::{accounts, totals::Total};
+use crate::events::{accounts, totals::Total};
 
 /// Each hour has its own account, so the last arrivals of the busiest hours come last.
 const SELECT: &str = "SELECT row, kind, octet_length(json) \

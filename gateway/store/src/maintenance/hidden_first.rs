@@ -7,7 +7,7 @@ use super::{
     selection::{self, Evictor},
     stored_class,
 };
-use crate::{
+use crate::events::{
     hidden, topic_members,
     totals::{Total, WHOLE_STORE},
 };

@@ -11,8 +11,9 @@ use super::{
     size::{EXCEEDED_LIMIT, EXEMPT_KINDS, LIMIT, ORDINARY},
 };
 use crate::{
-    Store, refetch,
+    Store,
     sending::{remembered, removed_unsent},
+    tables::refetch,
     write::queue::WriteCommand,
 };
 

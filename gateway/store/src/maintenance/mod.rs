@@ -59,14 +59,18 @@ pub(super) use vacuum::shrink_at_start;
 
 use super::{
     config::{RetentionConfig, StorageConfig},
-    discarded, expired_versions,
     memory::MemoryIndex,
-    open,
     tag_index::TagTail,
-    totals::{self, WHOLE_STORE},
     write::{
         disk_space,
         queue::{WriteCommand, WriteQueue},
+    },
+};
+use crate::{
+    database::open,
+    events::{
+        discarded, expired_versions,
+        totals::{self, WHOLE_STORE},
     },
 };
 use owed_last::OwedRows;

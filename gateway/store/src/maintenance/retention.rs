@@ -10,7 +10,7 @@ use super::{
     rule::Rule,
     selection::{self, AppliedRule, CUTOFF_MARGIN_S, Evictor},
 };
-use crate::{discarded, memory::topic_versions::ChangeTracker, write::queue::WriteCommand};
+use crate::{events::discarded, memory::topic_versions::ChangeTracker, write::queue::WriteCommand};
 
 impl Maintenance {
     pub(super) fn retain(&mut self) -> Result<(), StoreError> {

@@ -10,7 +10,7 @@ use nostr_gateway_protocol::PublicKey;
 
 use super::{Maintenance, selection::Evictor};
 use crate::{
-    discarded::release::{Occasion, RETRY_BYTES, Refusal, release},
+    events::discarded::release::{Occasion, RETRY_BYTES, Refusal, release},
     memory::bloom::prefix,
 };
 

@@ -11,8 +11,8 @@ use rusqlite::{Connection, OptionalExtension, params_from_iter};
 use super::retention_filter::RetentionCutoff;
 use crate::{
     config::RetentionConfig,
+    events::totals::{self, WHOLE_STORE},
     replicas::IS_REPLICA_TOPIC,
-    totals::{self, WHOLE_STORE},
 };
 
 /// A rule with its current cutoff.

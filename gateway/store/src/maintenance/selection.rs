@@ -22,8 +22,8 @@ use super::{
     stored_class::{self, CLASSES},
 };
 use crate::{
+    events::totals::{self, Total},
     tag_index::TagTail,
-    totals::{self, Total},
 };
 
 /// The cutoffs of the lower classes stay this far behind the present. Otherwise a flood that is dated

@@ -28,12 +28,11 @@ use super::{
     vacuum,
 };
 use crate::{
-    accounts,
     config::{EXEMPT, RetentionConfig},
-    discarded, expired_versions,
+    database::open,
+    events::{accounts, discarded, expired_versions, totals::Total},
     memory::topic_versions::ChangeTracker,
-    open, search,
-    totals::Total,
+    search,
     write::{queue::WriteCommand, tombstones},
 };
 

@@ -11,10 +11,10 @@ use rusqlite::params_from_iter;
 
 use super::{retention_filter::RetentionCutoff, selection::Evictor, used_lists};
 use crate::{
-    memory, open,
-    tag_index::TagIndex,
-    tag_keys::tag_key,
-    totals::{Total, WHOLE_STORE},
+    database::open,
+    events::totals::{Total, WHOLE_STORE},
+    memory,
+    tag_index::{TagIndex, keys::tag_key},
 };
 
 /// The spared events at one moment.

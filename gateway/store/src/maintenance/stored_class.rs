@@ -5,7 +5,7 @@ use nostr_gateway_protocol::PublicKey;
 use rusqlite::Connection;
 
 use super::selection::Evictor;
-use crate::accounts;
+use crate::events::accounts;
 
 /// Lowest first.
 pub(super) const CLASSES: [Class; 4] =

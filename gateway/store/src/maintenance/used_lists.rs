@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{Event, PublicKey};
 use rusqlite::Connection;
 
 use super::{classes::followed, selection::Evictor};
-use crate::{Store, versions};
+use crate::{Store, events::versions};
 
 /// The rows of the used lists of these kinds.
 pub(super) fn rows(

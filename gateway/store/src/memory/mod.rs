@@ -1,9 +1,10 @@
 //! Data about the database in memory that saves queries, shared by the writer and all readers.
 
 pub(super) mod bloom;
-pub(super) mod charge_alarm;
+mod charge_alarm;
 pub(super) mod event_cache;
 pub(super) mod newest;
+pub(crate) mod notify;
 pub(super) mod recent_log;
 pub(super) mod topic_versions;
 
@@ -23,14 +24,16 @@ use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, params};
 
-use super::{
-    damage::Damage, discarded, files::ChangedFiles, notify::StopFlag, open, search::Search,
-    tag_index::TagTail,
+use super::{files::ChangedFiles, search::Search, tag_index::TagTail};
+use crate::{
+    database::{damage::Damage, open},
+    events::discarded,
 };
 use bloom::{BloomFilter, Rebuild};
 use charge_alarm::ChargeAlarm;
 use event_cache::EventCache;
 use newest::{AuthorNumbers, Newest};
+use notify::StopFlag;
 use topic_versions::Versions;
 
 /// Lookup structures in memory. Until the first rebuild is finished, every lookup goes to the database.

@@ -12,7 +12,7 @@ use nostr_gateway_protocol::{Event, EventId, TopicName};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
-use crate::notify::CommitNotifier;
+use super::notify::CommitNotifier;
 
 /// Limit on entries.
 const MAX_ENTRIES: usize = 8_192;

@@ -14,7 +14,7 @@ use nostr_gateway_protocol::{PublicKey, TopicName};
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::totals::TotalChanges;
+use crate::events::totals::TotalChanges;
 
 /// Limit on topics with a separate counter. Beyond it, all counters are merged.
 const MAX_TOPICS_TRACKED: usize = 10_000;

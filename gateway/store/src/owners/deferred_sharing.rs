@@ -8,7 +8,10 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, EventId};
 use rusqlite::{Connection, Row};
 
-use crate::{Store, audience, event_rows};
+use crate::{
+    Store,
+    events::{audience, event_rows},
+};
 
 /// A stored event with its place.
 pub struct LocatedEvent {

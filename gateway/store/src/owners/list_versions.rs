@@ -7,9 +7,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Store, audience,
-    event_rows::{parse, read_event},
-    versions,
+    Store,
+    events::{
+        audience,
+        event_rows::{parse, read_event},
+        versions,
+    },
     write::tombstones::Deleted,
 };
 

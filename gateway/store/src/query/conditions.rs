@@ -4,7 +4,7 @@ use memchr::memmem::Finder;
 use nostr_gateway_protocol::Filter;
 use rusqlite::Connection;
 
-use crate::{memory::MemoryIndex, tag_keys::tag_key};
+use crate::{memory::MemoryIndex, tag_index::keys::tag_key};
 
 /// The conditions that an event must satisfy.
 pub(super) struct Conditions<'f> {

@@ -8,8 +8,8 @@ use rusqlite::{Connection, Row};
 
 use super::lookup::{place_of, places_of, topic_number};
 use crate::{
-    audience, deletion_targets, event_rows::topics_of, hidden, sending::kept_back,
-    topic_members::is_member,
+    events::{audience, deletion_targets, event_rows::topics_of, hidden, topic_members::is_member},
+    sending::kept_back,
 };
 
 pub(super) const FIRSTS: &str = "SELECT row, row, topics.name, origins.name, audience, json, writer FROM events \

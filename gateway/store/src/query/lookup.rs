@@ -3,7 +3,7 @@
 use nostr_gateway_protocol::{EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension, params};
 
-use crate::event_rows::RowPosition;
+use crate::events::event_rows::RowPosition;
 
 pub(super) const ID: &str =
     "SELECT created_at, row FROM events WHERE substr(id, 1, 8) = ?1 AND id = ?2";

@@ -11,7 +11,7 @@ use super::{
     time_scan::TimeScanStep,
 };
 use crate::{
-    event_rows::RowPosition,
+    events::event_rows::RowPosition,
     memory::{MemoryIndex, event_cache::EventRow},
     tag_index::TagIndex,
 };

@@ -12,7 +12,7 @@ use super::{
     limits::{QueryEnd, QueryLimits},
     search::SearchRanges,
 };
-use crate::{event_rows::RowPosition, tag_index::TagRanges};
+use crate::{events::event_rows::RowPosition, tag_index::TagRanges};
 
 /// An index that one statement reads. The tag index is partly in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

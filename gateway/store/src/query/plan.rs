@@ -17,7 +17,7 @@ use super::{
     time_scan::TimeScan,
 };
 use crate::{
-    event_rows::RowPosition,
+    events::event_rows::RowPosition,
     memory::{MemoryIndex, newest::Bound},
     tag_index::TagIndex,
 };

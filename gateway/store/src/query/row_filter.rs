@@ -10,12 +10,12 @@ use super::{
     conditions::Conditions, lookup::topic_number, plan::DrivingIndex, second_index::SecondIndexScan,
 };
 use crate::{
-    audience, deletion_targets,
-    event_rows::RowPosition,
-    expired_versions, hidden,
+    events::{
+        audience, deletion_targets, event_rows::RowPosition, expired_versions, hidden,
+        topic_members, versions,
+    },
     memory::event_cache::{EventCache, EventRow},
     tag_index::{TagIndex, TagLookup},
-    topic_members, versions,
 };
 
 const JSON_COLUMN: usize = 6;

@@ -15,8 +15,8 @@ use super::{
     search::RankedPage,
 };
 use crate::{
+    database::open,
     memory::{MemoryIndex, event_cache::EventRow},
-    open,
     tag_index::TagIndex,
 };
 

@@ -18,7 +18,7 @@ use super::{
     row_filter,
 };
 use crate::{
-    event_rows::RowPosition,
+    events::event_rows::RowPosition,
     memory::event_cache::EventRow,
     read::context::named_rows,
     search::{IndexReader, Names, Rank, Text, is_indexed},

@@ -6,7 +6,7 @@ use super::{
     limits::{QueryEnd, QueryLimits},
     merge::Merge,
 };
-use crate::event_rows::RowPosition;
+use crate::events::event_rows::RowPosition;
 
 /// Index entries that can be read in the time of one lookup.
 const ENTRIES_PER_LOOKUP: i64 = 6;

@@ -10,7 +10,7 @@ use super::{
     limits::{QueryEnd, QueryLimits, ScanBudget},
     merge::next_page,
 };
-use crate::event_rows::RowPosition;
+use crate::events::event_rows::RowPosition;
 
 pub(super) const WALK: &str = "SELECT created_at, row, kind, author FROM events INDEXED BY events_by_time \
      WHERE (created_at, kind, author, row) < (?1, ?2, ?3, ?4) AND created_at >= ?5 \

@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{EventId, TopicName, kinds::TopicPart, private::mail
 use rusqlite::{Connection, Row, params};
 
 use super::lookup::topic_number;
-use crate::discarded;
+use crate::events::discarded;
 
 /// Newest first, from the topic's own index, without reading other topics.
 pub(super) const REST: &str = "SELECT memberships.created_at, events.id FROM memberships \

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use tokio::sync::oneshot;
 
 use super::reader_pool::{ReaderPool, TimeSlice};
-use crate::{Store, damage::Damage};
+use crate::{Store, database::damage::Damage};
 
 impl Store {
     /// Runs a query of the gateway itself on a reader thread and waits for its answer.

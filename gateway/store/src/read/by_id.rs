@@ -13,7 +13,12 @@ use nostr_gateway_pipeline::{Presence, Seq, StoreError};
 use nostr_gateway_protocol::{Event, EventId, TopicName};
 use rusqlite::params;
 
-use crate::{Store, discarded, expired_versions, memory::bloom::prefix, query};
+use crate::{
+    Store,
+    events::{discarded, expired_versions},
+    memory::bloom::prefix,
+    query,
+};
 
 /// Ids looked up before the lock is released for the writer.
 const LOOKUP_BATCH: usize = 1_000;

@@ -15,11 +15,10 @@ use nostr_gateway_protocol::{
 use rusqlite::{Connection, OptionalExtension};
 
 use crate::{
-    Store, audience, event_rows,
+    Store,
+    events::{audience, event_rows, versions},
     memory::{MemoryIndex, bloom::prefix},
-    tag_index::TagIndex,
-    tag_keys::tag_key,
-    versions,
+    tag_index::{TagIndex, keys::tag_key},
 };
 
 /// This many of an author's newest events show in which topics the author writes.

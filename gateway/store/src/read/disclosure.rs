@@ -4,7 +4,10 @@ use nostr_gateway_pipeline::{Audience, traits::neighbor_queries::Listed};
 use nostr_gateway_protocol::{EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::{audience, event_rows, write::tombstones};
+use crate::{
+    events::{audience, event_rows},
+    write::tombstones,
+};
 
 /// The event in this row, if it is public and in one of the topics, or a request to delete or to vanish that
 /// a neighbor has served as public.

@@ -17,7 +17,12 @@ use super::{
     private_names::{self, PrivateNames, Verdicts},
     updates,
 };
-use crate::{Store, audience, discarded, event_rows, query, tag_index::TagIndex, versions};
+use crate::{
+    Store,
+    events::{audience, discarded, event_rows, versions},
+    query,
+    tag_index::TagIndex,
+};
 
 /// Log entries, and rows of the authors' history, that are read for one page.
 const MAX_LOG_ENTRIES: u64 = 10_000;

@@ -9,7 +9,11 @@ use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey, TopicName};
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
-use crate::{Store, audience, event_rows, query};
+use crate::{
+    Store,
+    events::{audience, event_rows},
+    query,
+};
 
 /// NIP-01 and NIP-02.
 const PROFILE: u16 = 0;

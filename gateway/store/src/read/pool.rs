@@ -18,7 +18,7 @@ use super::{
     long_query_throttle::LongQueryThrottle,
     reader_pool::{PoolLimits, ReaderPool},
 };
-use crate::open;
+use crate::database::open;
 
 /// For REQs and the gateway's own lookups. Twelve remote clients can have long queries open without delaying
 /// others by more than a few time slices.

@@ -5,11 +5,9 @@ use nostr_gateway_protocol::{Event, TopicName, kinds};
 use rusqlite::Connection;
 
 use crate::{
-    discarded,
-    event_rows::row_of,
+    events::{discarded, event_rows::row_of, topic_members::is_member},
     memory::{MemoryIndex, bloom::prefix},
     query::topic_number,
-    topic_members::is_member,
     write::tombstones::{self, Tombstone},
 };
 

@@ -8,8 +8,10 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, Params, Row};
 
 use crate::{
-    audience, discarded, memory::bloom::prefix, removed_private, review_queue, tag_index::TagIndex,
-    tag_keys::tag_key,
+    events::{audience, discarded, removed_private},
+    memory::bloom::prefix,
+    tag_index::{TagIndex, keys::tag_key},
+    waiting::review_queue,
 };
 
 /// Events that are read for one author or tag. If none of these is public, the name counts as private.

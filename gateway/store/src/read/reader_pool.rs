@@ -25,7 +25,7 @@ use super::{
     fair_queue::{FairQueue, FreeThreads, Next},
     long_query_throttle::LongQueryThrottle,
 };
-use crate::open;
+use crate::database::open;
 
 pub(crate) type Job = Box<dyn FnOnce(&Connection, TimeSlice) + Send>;
 

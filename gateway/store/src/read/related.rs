@@ -12,12 +12,12 @@ use nostr_gateway_protocol::{
 use rusqlite::Connection;
 
 use crate::{
-    Store, audience, deletion_targets, discarded, event_rows,
+    Store,
+    events::{audience, deletion_targets, discarded, event_rows, removed_private, versions},
     memory::{MemoryIndex, bloom::prefix},
     owners::deferred_sharing,
-    removed_private,
     replicas::{IS_REPLICA_TOPIC, private_events},
-    review_queue, versions,
+    waiting::review_queue,
 };
 
 impl Store {

@@ -7,7 +7,10 @@ use nostr_gateway_pipeline::{Audience, Placement, StoreError, Viewer, WriterId, 
 use nostr_gateway_protocol::{EventId, Filter, PublicKey, kinds};
 use rusqlite::params;
 
-use crate::{Store, accounts, audience, event_rows};
+use crate::{
+    Store,
+    events::{accounts, audience, event_rows},
+};
 
 /// Limits of [`Store::has_hidden_personal`]: rows for each kind and author, and such pairs.
 const MAX_ROWS: i64 = 200;

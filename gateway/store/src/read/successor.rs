@@ -9,10 +9,8 @@ use rusqlite::Connection;
 
 use super::requests_by_tag;
 use crate::{
-    audience, discarded, event_rows,
-    tag_index::TagIndex,
-    tag_keys::tag_key,
-    versions,
+    events::{audience, discarded, event_rows, versions},
+    tag_index::{TagIndex, keys::tag_key},
     write::tombstones::{self, Deleted},
 };
 

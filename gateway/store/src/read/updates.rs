@@ -18,7 +18,10 @@ use nostr_gateway_protocol::{EventId, PublicKey, TopicName, kinds};
 use rusqlite::{Connection, Params};
 
 use super::{disclosure::listed, requests_by_tag};
-use crate::{audience, event_rows, tag_index::TagIndex, tag_keys::tag_key};
+use crate::{
+    events::{audience, event_rows},
+    tag_index::{TagIndex, keys::tag_key},
+};
 
 /// The event kinds of requests to delete or to vanish, and of events that have versions.
 const KINDS: [RangeInclusive<i64>; 6] =

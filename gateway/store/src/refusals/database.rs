@@ -13,7 +13,7 @@ use nostr_gateway_sys::files;
 use rusqlite::{Connection, Row, params};
 
 use super::bursts::Tier;
-use crate::{sqlite, write::disk_space};
+use crate::{database::sqlite, write::disk_space};
 
 /// The tables of [`Tier::Sporadic`] and [`Tier::Burst`].
 const TABLES: [&str; 2] = ["sporadic", "burst"];
@@ -165,7 +165,7 @@ impl Database {
         operation: impl Fn(&mut OpenDatabase) -> rusqlite::Result<T>,
     ) -> Result<T, DatabaseError> {
         match self.attempt(&operation) {
-            Err(DatabaseError::Sqlite(error)) if crate::damage::is_corruption(&error) => {
+            Err(DatabaseError::Sqlite(error)) if crate::database::damage::is_corruption(&error) => {
                 tracing::warn!(%error, "refusals.db is damaged; starting an empty one");
                 self.delete()?;
                 self.attempt(&operation)

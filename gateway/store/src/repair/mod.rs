@@ -10,7 +10,7 @@
 mod btree;
 mod bytes;
 mod files;
-pub(crate) mod log;
+mod log;
 pub(crate) mod pages;
 mod reconcile;
 mod salvage;
@@ -29,7 +29,7 @@ use serde::Serialize;
 use crate::{
     OpenError,
     data_dir::{DataDir, replace},
-    open, sqlite,
+    database::{open, sqlite},
 };
 use pages::Pages;
 use survey::Survey;

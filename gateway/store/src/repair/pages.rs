@@ -8,7 +8,7 @@ use super::{
     bytes::{read_at, u16_at},
     log::Commits,
 };
-use crate::sqlite;
+use crate::database::sqlite;
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
 /// The page size of databases that were created by version 0.2.0 or earlier.

@@ -5,11 +5,13 @@ use nostr_gateway_protocol::kinds;
 use rusqlite::Connection;
 
 use crate::{
-    event_rows,
+    events::{
+        event_rows,
+        totals::{self, WHOLE_STORE},
+    },
     memory::{bloom::BloomFilter, topic_versions::ChangeTracker},
     sending::streams,
     tag_index,
-    totals::{self, WHOLE_STORE},
     write::{
         deletion_requests, remove,
         tombstones::{self, Tombstone},

@@ -10,8 +10,13 @@ use nostr_gateway_protocol::{Event, EventId, TopicName, kinds};
 use rusqlite::Connection;
 
 use crate::{
-    accounts, audience, deletion_targets, event_rows, expired_versions, files, query::topic_number,
-    sending::kept_back, topic_members::is_member,
+    events::{
+        accounts, audience, deletion_targets, event_rows, expired_versions,
+        topic_members::is_member,
+    },
+    files,
+    query::topic_number,
+    sending::kept_back,
 };
 
 /// See [`nostr_gateway_pipeline::replicas::ReplicaReader::copies`]. It includes the topic's expired versions.

@@ -8,7 +8,11 @@ use nostr_gateway_protocol::{TopicName, kinds, kinds::TopicPart};
 use rusqlite::{Connection, params};
 
 use super::{decisions, private_events};
-use crate::{Store, audience, discarded, event_rows, memory::topic_versions::ChangeTracker};
+use crate::{
+    Store,
+    events::{audience, discarded, event_rows},
+    memory::topic_versions::ChangeTracker,
+};
 
 /// Events in one commit.
 const CHUNK: u32 = 10_000;

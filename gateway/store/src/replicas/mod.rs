@@ -21,7 +21,7 @@ use nostr_gateway_protocol::{EventId, TopicName};
 use rusqlite::Connection;
 use tokio::sync::watch;
 
-use crate::{Store, audience};
+use crate::{Store, events::audience};
 
 /// An SQL condition: the row of `topics` is a topic of replicas.
 pub(crate) const IS_REPLICA_TOPIC: &str =

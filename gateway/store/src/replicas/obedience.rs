@@ -14,8 +14,8 @@ use rusqlite::Connection;
 
 use super::decisions;
 use crate::{
-    Store, discarded, event_rows,
-    hidden::operator,
+    Store,
+    events::{discarded, event_rows, hidden::operator},
     memory::{MemoryIndex, bloom::prefix, topic_versions::ChangeTracker},
     sending::kept_back,
     write::{remove, tombstones},

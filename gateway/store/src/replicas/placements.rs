@@ -6,7 +6,11 @@ use nostr_gateway_pipeline::{Audience, PrivateTopics, Span, TopicIds, replicas::
 use nostr_gateway_protocol::{EventId, TopicName};
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::{audience, event_rows, query::topic_number, tables::number, topic_members::is_member};
+use crate::{
+    events::{audience, event_rows, topic_members::is_member},
+    query::topic_number,
+    tables::number,
+};
 
 /// The items of a span, newest first and in whole seconds.
 pub(super) fn in_span(

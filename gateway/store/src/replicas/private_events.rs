@@ -14,7 +14,9 @@ use sha2::{Digest, Sha256};
 
 use super::decisions;
 use crate::{
-    Store, event_rows, memory::topic_versions::ChangeTracker, removed_private::address_key,
+    Store,
+    events::{event_rows, removed_private::address_key},
+    memory::topic_versions::ChangeTracker,
     tables::number,
 };
 

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::{copies::has_vanished, decisions};
 use crate::{
-    discarded,
+    events::discarded,
     memory::{MemoryIndex, bloom::prefix, topic_versions::ChangeTracker},
     tag_index::TagIndex,
     write::{

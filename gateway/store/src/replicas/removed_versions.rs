@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::decisions;
 use crate::{
-    audience, deletion_targets, discarded, event_rows,
+    events::{audience, deletion_targets, discarded, event_rows, versions},
     memory::topic_versions::ChangeTracker,
-    versions,
     write::{remove, tombstones},
 };
 

@@ -12,11 +12,12 @@ use nostr_gateway_protocol::{
 use rusqlite::{Connection, Row};
 
 use crate::{
-    audience,
-    audience::{ISOLATED, PRIVATE},
-    open,
-    removed_private::address_key,
-    review_queue,
+    database::open,
+    events::{
+        audience::{self, ISOLATED, PRIVATE},
+        removed_private::address_key,
+    },
+    waiting::review_queue,
 };
 
 const PAGE: usize = 1_000;

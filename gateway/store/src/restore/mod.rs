@@ -2,6 +2,7 @@
 
 mod aside;
 mod rows;
+pub mod rules;
 mod sending;
 
 use std::collections::BTreeSet;
@@ -13,7 +14,7 @@ pub use aside::{Aside, StoredRequest};
 pub use rows::TableRows;
 pub use sending::{NewerEvents, UnsentEvent, Withholdings};
 
-use crate::{Store, event_rows, review_queue};
+use crate::{Store, events::event_rows, waiting::review_queue};
 
 impl Store {
     /// Saves [`Aside::private_ids`] with those of their topics that are the `same` here. It applies from the next

@@ -14,7 +14,8 @@ use rusqlite::{Connection, Row};
 
 use super::Aside;
 use crate::{
-    Store, audience, discarded, event_rows,
+    Store,
+    events::{audience, discarded, event_rows},
     sending::{
         kept_back::LEFT_OUT,
         owed::{OwedEvents, OwedTo},

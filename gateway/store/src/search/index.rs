@@ -14,7 +14,10 @@ use super::{
     extract::{self, MAX_TEXT, Text},
     layout::{self, PROFILE_MARK, part_of},
 };
-use crate::{damage::is_corruption, event_rows::RowPosition, sqlite};
+use crate::{
+    database::{damage::is_corruption, sqlite},
+    events::event_rows::RowPosition,
+};
 
 /// Increased when the indexed words or their storage change; older files are then rebuilt.
 const FORMAT: i64 = 3;

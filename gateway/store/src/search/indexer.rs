@@ -21,10 +21,12 @@ use super::{
     index::{self, Index},
 };
 use crate::{
-    damage::{self, Damage},
-    memory::{recent_log::RecentLog, topic_versions::ChangeTracker},
-    notify::StopFlag,
-    open, query,
+    database::{
+        damage::{self, Damage},
+        open,
+    },
+    memory::{notify::StopFlag, recent_log::RecentLog, topic_versions::ChangeTracker},
+    query,
     write::{
         disk_space,
         queue::{WriteCommand, WriteQueue},

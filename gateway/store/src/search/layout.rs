@@ -4,7 +4,7 @@
 //! that range. FTS5 yields matches in the order of their keys, so a page of the newest ones reads no others,
 //! even if old events have arrived late.
 
-use crate::event_rows::RowPosition;
+use crate::events::event_rows::RowPosition;
 
 /// Log positions per part, as a power of two.
 pub(super) const PART_BITS: u32 = 17;

@@ -27,7 +27,7 @@ use nostr_gateway_protocol::search;
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, ffi};
 
-use crate::damage;
+use crate::database::damage;
 
 pub(super) use extract::{Names, Text, is_indexed};
 pub(super) use indexer::{IndexerConfig, IndexerHandle};

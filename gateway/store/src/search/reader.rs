@@ -12,7 +12,7 @@ use super::{
     extract::Names,
     layout::{self, PART_BITS, PROFILE_MARK},
 };
-use crate::event_rows::RowPosition;
+use crate::events::event_rows::RowPosition;
 
 pub(crate) const PARTS: &str = "SELECT part, newest FROM parts";
 

@@ -17,7 +17,7 @@ use nostr_gateway_sys::tasks;
 use super::*;
 use crate::{
     StorageConfig, Store, StoreSetup,
-    event_rows::RowPosition,
+    events::event_rows::RowPosition,
     memory::MemoryIndex,
     query,
     tests::{client, try_to_query, write_all},
@@ -458,7 +458,7 @@ async fn a_count_is_approximate_while_the_index_is_built() {
     search.0.generation.fetch_add(1, Ordering::AcqRel);
     let memory = MemoryIndex::default();
     memory.search.set(search.clone()).unwrap();
-    let database = crate::open::reader(&dir.path().join("gateway.db")).unwrap();
+    let database = crate::database::open::reader(&dir.path().join("gateway.db")).unwrap();
     let count = |filter: &str| {
         let filters = [Filter::parse(filter).unwrap()];
         let viewer = Default::default();

@@ -17,7 +17,7 @@ use nostr_gateway_protocol::{
 };
 use rusqlite::{Connection, Params, Row};
 
-use crate::{Store, event_rows, memory::topic_versions::ChangeTracker};
+use crate::{Store, events::event_rows, memory::topic_versions::ChangeTracker};
 
 /// Rows that are released per commit.
 const RELEASE_CHUNK: u32 = 2_000;

@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::kept_back;
 use crate::{
-    Store, audience, event_rows, hidden, memory::topic_versions::ChangeTracker, replicas::decisions,
+    Store,
+    events::{audience, event_rows, hidden},
+    memory::topic_versions::ChangeTracker,
+    replicas::decisions,
 };
 
 /// The reason with which an import hides an event.

@@ -24,7 +24,7 @@ use nostr_gateway_protocol::EventId;
 pub use kept_back::Release;
 pub use marks::KeptBackMark;
 
-use crate::{Store, event_rows, query};
+use crate::{Store, events::event_rows, query};
 
 impl SendStore for Store {
     fn live_progress(&self) -> &LiveProgress {

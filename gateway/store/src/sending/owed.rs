@@ -12,7 +12,7 @@ use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension};
 
 use super::{dropped, streams};
-use crate::{Store, event_rows, query, write::queue::WriteCommand};
+use crate::{Store, events::event_rows, query, write::queue::WriteCommand};
 
 /// The topics that the event in row `?1` has entered here since another member last confirmed them. What came from a
 /// peer or a relay exists elsewhere.

@@ -22,7 +22,11 @@ use super::{
     kept_back::{self, LEFT_OUT},
     streams,
 };
-use crate::{discarded, event_rows, memory::topic_versions::ChangeTracker, refetch};
+use crate::{
+    events::{discarded, event_rows},
+    memory::topic_versions::ChangeTracker,
+    tables::refetch,
+};
 
 /// Limit on the rows of events that are not stored. Anyone can cause them.
 const MAX_UNSTORED: u32 = 10_000;

@@ -11,7 +11,7 @@ use nostr_gateway_sys::{clock::unix_now, plural::pluralize};
 use rusqlite::{Connection, Row};
 
 use super::owed::OwedTo;
-use crate::{Store, event_rows};
+use crate::{Store, events::event_rows};
 
 /// Few, because the table counts for the very limit that fills it.
 const MAX_ROWS: u32 = 1_000;

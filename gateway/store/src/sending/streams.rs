@@ -9,7 +9,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_sys::clock::unix_now;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-use crate::{Store, open};
+use crate::{Store, database::open};
 
 /// Whether any stream has ever sent.
 pub(crate) fn any(connection: &Connection) -> rusqlite::Result<bool> {

@@ -8,8 +8,8 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::TopicName;
 
-use super::{SmallTables, number, read_failed, unconfirmed_events};
-use crate::{open, query, refetch};
+use super::{SmallTables, number, read_failed, refetch, unconfirmed_events};
+use crate::{database::open, query};
 
 /// Name, how and when it was joined, whether it is private.
 type Row = (String, String, i64, bool);

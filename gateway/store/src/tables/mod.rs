@@ -7,9 +7,12 @@
 pub(super) mod follow_groups;
 pub(super) mod joined_topics;
 pub(super) mod moderation;
+mod peer_names;
 pub(super) mod peers;
 pub(super) mod plugin_kv;
+pub(crate) mod refetch;
 pub(crate) mod rights;
+pub(crate) mod stream_retries;
 pub(super) mod unconfirmed_events;
 pub(super) mod upstream;
 mod upstream_settings;
@@ -28,7 +31,9 @@ use self::{
     peers::PeerTable, upstream::UpstreamTables,
 };
 use crate::{
-    Store, damage, memory::topic_versions::ChangeTracker, sqlite::BUSY_TIMEOUT,
+    Store,
+    database::{damage, sqlite::BUSY_TIMEOUT},
+    memory::topic_versions::ChangeTracker,
     write::queue::WriteQueue,
 };
 

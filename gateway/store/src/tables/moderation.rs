@@ -10,13 +10,12 @@ use nostr_gateway_protocol::EventId;
 use rusqlite::Connection;
 
 use super::{
-    SmallTables, read_failed,
+    SmallTables, read_failed, refetch,
     rights::{BANNED_ADDRESSES, BANNED_KEYS, LISTED_KEYS},
 };
 use crate::{
-    discarded::{number, release::forget},
+    events::discarded::{number, release::forget},
     memory::topic_versions::ChangeTracker,
-    refetch,
 };
 
 pub(super) const PUT_ITEM: &str = "REPLACE INTO moderation (list, item, text) VALUES (?1, ?2, ?3)";

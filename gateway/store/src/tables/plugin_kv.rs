@@ -7,7 +7,9 @@ use nostr_gateway_pipeline::{KvChange, KvPair, KvStore, Namespace, StoreError};
 use rusqlite::{Connection, OpenFlags, params};
 
 use crate::{
-    Store, hidden, open,
+    Store,
+    database::open,
+    events::hidden,
     sending::kept_back,
     write::{
         queue::{Change, WriteCommand},

@@ -12,8 +12,11 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Network, PublicKey, TopicName};
 use rusqlite::Connection;
 
-use super::moderation::{DELETE_ITEM, PUT_ITEM, forget_banned};
-use crate::{Store, memory::topic_versions::ChangeTracker, refetch, sending::kept_back};
+use super::{
+    moderation::{DELETE_ITEM, PUT_ITEM, forget_banned},
+    refetch,
+};
+use crate::{Store, memory::topic_versions::ChangeTracker, sending::kept_back};
 
 pub(crate) const LISTED_KEYS: &str = "allowed_pubkeys";
 pub(super) const BANNED_KEYS: &str = "banned_pubkeys";

@@ -11,9 +11,10 @@ use rusqlite::Connection;
 
 use super::{SmallTables, read_failed};
 use crate::{
-    Store, audience, discarded, event_rows,
+    Store,
+    events::{audience, discarded, event_rows},
     memory::topic_versions::ChangeTracker,
-    review_queue,
+    waiting::review_queue,
     write::{queue::WriteCommand, remove},
 };
 

@@ -15,8 +15,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, EventId, PublicKey};
 use nostr_gateway_sys::clock::unix_now;
 
-use super::{SmallTables, number, read_failed, upstream_settings};
-use crate::{refetch, stream_retries};
+use super::{SmallTables, number, read_failed, refetch, stream_retries, upstream_settings};
 
 /// A scan of all events reads so many rows in one transaction, so that checkpoints can go on.
 const SCAN_ROWS: i64 = 20_000;

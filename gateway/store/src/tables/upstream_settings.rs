@@ -7,7 +7,8 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::PublicKey;
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::{memory::topic_versions::ChangeTracker, refetch};
+use super::refetch;
+use crate::memory::topic_versions::ChangeTracker;
 
 pub(super) fn record(
     connection: &Connection,

@@ -1,4 +1,4 @@
-//! The tag index: finds events by the [key](crate::tag_keys) of a tag. No other module reads or writes `tags`.
+//! The tag index: finds events by the [key](crate::tag_index::keys) of a tag. No other module reads or writes `tags`.
 //!
 //! In a large store, nearly every new row of that table would change a page of its own. So the rows of the newest
 //! events wait in memory, in the [`TagTail`], and [`TagWriter`] writes them in the order of their keys, several to a
@@ -7,6 +7,7 @@
 //!
 //! Readers use a [`TagIndex`], which combines the table and the tail.
 
+pub(crate) mod keys;
 mod progress;
 mod reader;
 mod segment;
@@ -26,7 +27,8 @@ pub(crate) use writer::TagWriter;
 
 use nostr_gateway_protocol::Event;
 
-use crate::{event_rows::RowPosition, tag_keys::tag_keys};
+use crate::events::event_rows::RowPosition;
+use keys::tag_keys;
 
 /// A row of the index. Entries are ordered like the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,7 +10,7 @@ use super::{
     segment::{Segment, Snapshot},
     table,
 };
-use crate::{event_rows::RowPosition, open};
+use crate::{database::open, events::event_rows::RowPosition};
 
 /// Sizes of the pages that [`TagIndex::events`] reads.
 const FIRST_PAGE: usize = 16;

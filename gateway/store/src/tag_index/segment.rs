@@ -6,7 +6,7 @@ use parking_lot::RwLock;
 use rusqlite::Connection;
 
 use super::Entry;
-use crate::event_rows::RowPosition;
+use crate::events::event_rows::RowPosition;
 
 /// Entries stay when they are written to the table, and when their event is removed, because a reader's snapshot may
 /// be older than that.

@@ -6,7 +6,7 @@ use nostr_gateway_protocol::Event;
 use rusqlite::{Connection, params_from_iter};
 
 use super::{Entry, progress::Progress};
-use crate::{event_rows::RowPosition, open};
+use crate::{database::open, events::event_rows::RowPosition};
 
 /// Has no LIMIT, because SQLite would plan a bound one again at each execution.
 pub(crate) const RANGE: &str = "SELECT created_at, event FROM tags \

@@ -7,8 +7,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use rusqlite::Connection;
 use serde_json::json;
 
-use super::{progress::Progress, *};
-use crate::{damage::Damage, open, tag_keys::tag_key};
+use super::{keys::tag_key, progress::Progress, *};
+use crate::database::{damage::Damage, open};
 
 const VALUES: u32 = 12;
 
@@ -249,7 +249,7 @@ fn damage_of_the_table_fails_one_commit_and_loses_no_entry() {
 
     let events = vec![vec!["new".to_owned()]; 20];
     let failed = bench.try_to_begin(&events, 0).unwrap_err();
-    assert!(crate::damage::is_corruption(&failed), "{failed}");
+    assert!(crate::database::damage::is_corruption(&failed), "{failed}");
     bench.roll_back();
     let after = bench.begin(&events, 0);
     bench.commit(after);

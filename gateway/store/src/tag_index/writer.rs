@@ -16,7 +16,7 @@ use super::{
     table,
     tail::Segments,
 };
-use crate::{
+use crate::database::{
     damage::{self, Damage},
     open,
 };

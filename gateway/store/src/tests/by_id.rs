@@ -42,7 +42,7 @@ impl World {
         let private = PrivateTopics::new([(topic(TOPICS[2]), [])]);
         let setup = StoreSetup { private, ..Default::default() };
         let store = Store::open(dir.path(), &config, setup, Arc::default()).await.unwrap();
-        let file = crate::open::reader(&dir.path().join("gateway.db")).unwrap();
+        let file = crate::database::open::reader(&dir.path().join("gateway.db")).unwrap();
         let random = StdRng::seed_from_u64(seed);
         let mut world = Self { store, file, random, made: Vec::new(), _dir: dir };
         world.note();
@@ -82,7 +82,7 @@ impl World {
             0..5 => return WriteCommand::Remove(Removal::Event(any.id), tells(done)),
             5..10 => return WriteCommand::Remove(Removal::Events(vec![any.id]), tells(done)),
             10..15 => {
-                let row = crate::event_rows::row_of(&self.file, &any.id).unwrap();
+                let row = crate::events::event_rows::row_of(&self.file, &any.id).unwrap();
                 return WriteCommand::Evict(row.into_iter().collect(), tells(done));
             }
             15..20 => self.make(author, 21, kinds::DELETION, &[&["e", &any.id.to_string()]]),
@@ -169,7 +169,7 @@ async fn memory_and_database_give_the_same_results() {
         for event in &asked {
             if world.store.recent_log.read_guard().find(&event.id).is_some() {
                 in_memory += 1;
-            } else if crate::event_rows::row_of(&world.file, &event.id).unwrap().is_some() {
+            } else if crate::events::event_rows::row_of(&world.file, &event.id).unwrap().is_some() {
                 elsewhere += 1;
             }
         }
@@ -217,14 +217,14 @@ async fn recent_events_are_found_without_a_reader_thread() {
 async fn memory_drops_events_before_the_database_does() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir).await;
-    let file = crate::open::reader(&dir.path().join("gateway.db")).unwrap();
+    let file = crate::database::open::reader(&dir.path().join("gateway.db")).unwrap();
     for at in 0..50 {
         let event = Author::new(1).verified(at, 1, &[], "");
         write(&store, &event, &["a"]).await;
         assert!(store.recent_log.read_guard().find(&event.id).is_some());
         let (done, removed) = crossbeam_channel::bounded(1);
         store.writes.send(WriteCommand::Remove(Removal::Event(event.id), tells(&done))).unwrap();
-        let is_held = || crate::event_rows::row_of(&file, &event.id).unwrap().is_some();
+        let is_held = || crate::events::event_rows::row_of(&file, &event.id).unwrap().is_some();
         while removed.is_empty() && is_held() {}
         assert!(store.recent_log.read_guard().find(&event.id).is_none());
         removed.recv().unwrap().unwrap();

@@ -12,7 +12,7 @@ use crate::{
 };
 use nostr_gateway_pipeline::problems::ProblemSource;
 
-const PAGE: usize = crate::sqlite::PAGE_SIZE;
+const PAGE: usize = crate::database::sqlite::PAGE_SIZE;
 /// The audiences of isolated events, and of those for their parties.
 const NARROWEST: [i64; 2] = [-2, -3];
 
@@ -105,7 +105,7 @@ impl Sample {
                 "{before:?} to {audience}"
             );
         }
-        assert!(crate::damage::check(dir.path()).await.unwrap());
+        assert!(crate::database::damage::check(dir.path()).await.unwrap());
         let store = open(&dir).await;
         let log = store.log_after(0, 1_000).await.unwrap();
         assert_eq!(log.len() as u64, repaired.events);
@@ -169,7 +169,7 @@ async fn repair_makes_nothing_public_that_was_deleted_or_private() {
 async fn repair_reads_the_write_ahead_log_and_migrates_an_earlier_schema() {
     let old = tempfile::tempdir().unwrap();
     let path = old.path().join("gateway.db");
-    crate::open::migrate_to(&path, 14).await.unwrap();
+    crate::database::open::migrate_to(&path, 14).await.unwrap();
     let connection = Connection::open(&path).unwrap();
     connection.execute("INSERT INTO owners VALUES (zeroblob(32), 1)", []).unwrap();
     let dir = with_database(&fs::read(&path).unwrap());
@@ -215,7 +215,7 @@ async fn damage_is_reported_skipped_in_the_log_and_never_backed_up() {
     let sample = Sample::new().await;
     let (page, lost) = sample.leaves[20];
     let dir = with_database(&sample.overwritten(&[page]));
-    assert!(crate::damage::check(dir.path()).await.unwrap_err().is_damage());
+    assert!(crate::database::damage::check(dir.path()).await.unwrap_err().is_damage());
     let store = open(&dir).await;
     assert!(try_to_query(&store, &["{}"], Scope::All).await.unwrap_err().is_damage());
     assert!(store.outage().unwrap().to_string().contains("nostr-gateway repair"));
@@ -328,7 +328,8 @@ async fn an_emptied_or_cut_off_database_is_not_opened() {
     // Shows that the store was in use, whether or not the indexer had started.
     fs::write(dir.join("search.db"), "an index").unwrap();
     for length in [sample.bytes.len() / 2, 0] {
-        sqlite::remove(sqlite::files(&dir.join("gateway.db"))).unwrap();
+        crate::database::sqlite::remove(crate::database::sqlite::files(&dir.join("gateway.db")))
+            .unwrap();
         fs::write(dir.join("gateway.db"), &sample.bytes[..length]).unwrap();
         let refused = Store::open(dir, &config, StoreSetup::default(), Arc::default())
             .await

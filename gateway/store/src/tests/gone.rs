@@ -163,9 +163,9 @@ async fn records_of_evicted_events_can_be_deleted() {
     let (path, writes) = (dir.path().join("gateway.db"), store.writes.clone());
     let before = ["x", "y"].map(|name| store.version(&topic(name)));
     let forgotten = tasks::blocking(move || {
-        let reader = crate::open::reader(&path).unwrap();
+        let reader = crate::database::open::reader(&path).unwrap();
         [Some("x"), None]
-            .map(|topic| crate::discarded::forget_evicted(&reader, &writes, topic).unwrap())
+            .map(|topic| crate::events::discarded::forget_evicted(&reader, &writes, topic).unwrap())
     });
     assert_eq!(forgotten.await.unwrap(), [5, 5]);
     assert_eq!(["x", "y"].map(|name| store.version(&topic(name))), before.map(|at| at + 1));
@@ -252,7 +252,11 @@ async fn discarded_ids_are_limited_per_topic() {
     let trimmed = {
         let (path, writes) = (dir.path().join("gateway.db"), store.writes.clone());
         tasks::blocking(move || {
-            crate::discarded::trim(&crate::open::reader(&path).unwrap(), &writes, 130)
+            crate::events::discarded::trim(
+                &crate::database::open::reader(&path).unwrap(),
+                &writes,
+                130,
+            )
         })
     };
     assert_eq!(trimmed.await.unwrap().unwrap(), 130);

@@ -105,7 +105,7 @@ async fn the_oldest_owed_event_is_found_in_each_of_its_topics() {
         }
     }
 
-    let database = crate::open::reader(&dir.path().join("gateway.db")).unwrap();
+    let database = crate::database::open::reader(&dir.path().join("gateway.db")).unwrap();
     for (name, confirmed, before, oldest) in [
         ("a", 0, 3_000, Some(500)),
         ("a", 1, 3_000, Some(1_000)),

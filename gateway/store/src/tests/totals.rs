@@ -15,13 +15,13 @@ const DIFFERENCES: &str = "WITH counted (topic, kind, events, bytes) AS (\
      FROM (SELECT * FROM totals WHERE events > 0 EXCEPT SELECT * FROM counted)";
 
 fn differences(dir: &tempfile::TempDir) -> Vec<String> {
-    let database = open::reader(&dir.path().join("gateway.db")).unwrap();
+    let database = database::open::reader(&dir.path().join("gateway.db")).unwrap();
     let mut statement = database.prepare(DIFFERENCES).unwrap();
     statement.query_map([], |row| row.get(0)).unwrap().collect::<Result<_, _>>().unwrap()
 }
 
 fn rows(dir: &tempfile::TempDir, table: &str) -> i64 {
-    let database = open::reader(&dir.path().join("gateway.db")).unwrap();
+    let database = database::open::reader(&dir.path().join("gateway.db")).unwrap();
     database.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
 }
 

@@ -2,6 +2,7 @@
 //! own table. Streams have cursors instead of rows, so `upstream` adds what waits for them.
 
 mod downtimes;
+pub(crate) mod review_queue;
 
 use nostr_gateway_pipeline::{
     Audience, Awaited, LocalReason, Namespace, PendingReview, Removal, StoreError,
@@ -13,12 +14,12 @@ pub use downtimes::Downtimes;
 pub(crate) use downtimes::RunningTime;
 
 use crate::{
-    Store, audience,
+    Store,
+    events::audience,
     owners::{
         deferred_sharing,
         deliveries::{self, Destination},
     },
-    review_queue,
 };
 
 /// What an event waits for.

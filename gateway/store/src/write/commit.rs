@@ -25,21 +25,23 @@ use super::{
     wal_batch::WalBatcher,
 };
 use crate::{
-    accounts, audience, deletion_targets, discarded, event_rows,
-    expired_versions::{self, ExpiredVersion},
-    files, hidden,
+    database::open,
+    events::{
+        accounts, audience, deletion_targets, discarded, event_rows,
+        expired_versions::{self, ExpiredVersion},
+        hidden,
+        totals::WHOLE_STORE,
+        versions::{self, Version},
+    },
+    files,
     memory::{
         self, MemoryIndex, bloom::prefix, recent_log::RecentLog, topic_versions::ChangeTracker,
     },
-    open,
     owners::{deferred_sharing, list_versions, unfetched},
-    refetch,
     replicas::decisions,
     sending::remembered,
-    tables::unconfirmed_events,
+    tables::{refetch, unconfirmed_events},
     tag_index::{TagIndex, TagWriter},
-    totals::WHOLE_STORE,
-    versions::{self, Version},
 };
 
 /// The result of a command.

@@ -13,11 +13,11 @@ use super::{
     tombstones::{self, Deleted},
 };
 use crate::{
-    Store, accounts, audience, deletion_targets, event_rows, expired_versions,
+    Store,
+    events::{accounts, audience, deletion_targets, event_rows, expired_versions, versions},
     memory::topic_versions::ChangeTracker,
     owners::list_versions,
     tag_index::{TagIndex, TagTail},
-    versions,
 };
 
 /// Applies a deletion request, also to events that arrive later. Calls `gone` with each deleted id.

@@ -18,7 +18,7 @@ use super::{
     queue::{Answer, WriteCommand},
     wal_sync::DurableSeq,
 };
-use crate::sqlite::page_size;
+use crate::database::sqlite::page_size;
 
 /// Size of the reserve, and of the space that stays free beside it: a share of the file system, within these
 /// limits. Before anything can be deleted, the database may have to grow by the part of the write-ahead log
@@ -239,7 +239,7 @@ impl DiskSpace {
             connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))
         };
         let copied = copy().inspect_err(|error| self.on_disk.doubt_after(connection, error));
-        if let Err(error) = connection.busy_timeout(crate::sqlite::BUSY_TIMEOUT) {
+        if let Err(error) = connection.busy_timeout(crate::database::sqlite::BUSY_TIMEOUT) {
             tracing::warn!(%error, "cannot reset the lock timeout of the writer");
         }
         copied.is_ok_and(|busy| busy == 0)

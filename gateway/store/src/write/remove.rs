@@ -9,17 +9,19 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::tombstones;
 use crate::{
-    accounts, discarded, event_rows,
-    event_rows::{RowPosition, parse, read_event},
-    expired_versions, files, hidden,
+    events::{
+        accounts, discarded,
+        event_rows::{self, RowPosition, parse, read_event},
+        expired_versions, hidden, removed_private,
+        totals::WHOLE_STORE,
+    },
+    files,
     memory::{MemoryIndex, topic_versions::ChangeTracker},
     owners::unfetched,
-    removed_private, replicas, review_queue,
+    replicas,
     sending::{dropped, remembered},
-    tag_index::{self, TagIndex},
-    tag_keys::tag_key,
-    totals::WHOLE_STORE,
-    waiting,
+    tag_index::{self, TagIndex, keys::tag_key},
+    waiting::{self, review_queue},
 };
 
 /// Removes an event with its index rows, and records its id as discarded. Its later log entries remain;

@@ -6,12 +6,11 @@ use rusqlite::{Connection, OptionalExtension, params};
 
 use super::queue::{WriteCommand, WriteQueue};
 use crate::{
-    accounts,
+    events::{accounts, versions},
     memory::{
         bloom::{BloomFilter, prefix},
         topic_versions::ChangeTracker,
     },
-    versions,
 };
 
 /// Limit on the ids, and on the addresses, of one known author whose tombstones outlive their requests.

@@ -27,7 +27,7 @@ use nostr_gateway_pipeline::Seq;
 use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, config::DbConfig, ffi};
 
 use super::disk_space;
-use crate::{config::Durability, sqlite};
+use crate::{config::Durability, database::sqlite};
 
 /// SQLite continues to write to a deleted log, but a restart would not find it.
 const DELETED: &str = "the write-ahead log (gateway.db-wal) was deleted by another program; restart the \

@@ -264,7 +264,7 @@ impl Writer<'_> {
             .commit(connection, group, more)
             .inspect_err(|_| self.roll_back(*shared.recent_log.head().borrow()))
             .inspect_err(|error| {
-                if crate::damage::is_corruption(error) {
+                if crate::database::damage::is_corruption(error) {
                     shared.memory.damage.note(&StoreError::damaged(error));
                 }
             })

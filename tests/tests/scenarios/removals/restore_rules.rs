@@ -7,7 +7,7 @@ use nostr_gateway::{
         self,
         config::{SecretsConfig, StoreChoice},
     },
-    store::restore_rules::{rule_of_file, rule_of_secret},
+    store::restore::rules::{rule_of_file, rule_of_secret},
 };
 use nostr_gateway_tests::{Gateway, RawClient, events, free_port};
 use nostr_sdk::Keys;

@@ -25,7 +25,7 @@ use super::{
     limits::{QueryEnd, ScanBudget, TimeAndRowLimit},
     matches::{Matches, Wanted},
 };
-use crate::{memory::MemoryIndex, open, tag_index::TagIndex};
+use crate::{database::open, memory::MemoryIndex, tag_index::TagIndex};
 use world::{Dice, Held, SHAPES, World, empty_store, topic, write};
 
 impl World {

@@ -12,7 +12,9 @@ use rusqlite::Connection;
 
 use super::world::{Dice, empty_store, topic, write};
 use crate::{
-    Store, maintenance, memory, open,
+    Store,
+    database::open,
+    maintenance, memory,
     query::{
         conditions::Conditions,
         count,
@@ -38,7 +40,7 @@ const STATEMENTS: &[(&str, &str)] = &[
     ("kinds of an author, one by one", plan::NEXT_KIND),
     ("place of an id", lookup::ID),
     ("number of a topic", lookup::TOPIC),
-    ("whether an event is in a topic", crate::topic_members::MEMBER),
+    ("whether an event is in a topic", crate::events::topic_members::MEMBER),
     ("whether an event has a tag value", tag_index::CONTAINS),
     ("the events of the tail of the tag index", tag_index::EVENTS),
     ("an event without its text", row_filter::WITHOUT_TEXT),
@@ -87,7 +89,7 @@ const SOURCES: &[&str] = &[
     include_str!("../ids.rs"),
     include_str!("../log.rs"),
     include_str!("../lookup.rs"),
-    include_str!("../../topic_members.rs"),
+    include_str!("../../events/topic_members.rs"),
     include_str!("../matches.rs"),
     include_str!("../merge.rs"),
     include_str!("../plan.rs"),

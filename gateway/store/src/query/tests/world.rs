@@ -16,7 +16,7 @@ use nostr_gateway_protocol::{
 };
 use rusqlite::Connection;
 
-use crate::{Durability, StorageConfig, Store, StoreSetup, open, tests::client};
+use crate::{Durability, StorageConfig, Store, StoreSetup, database::open, tests::client};
 
 /// A small random generator, so that a failure can be reproduced from its seed.
 pub(super) struct Dice(pub u64);

@@ -8,7 +8,11 @@ use nostr_gateway_protocol::{Event, TopicName, kinds::TopicPart};
 use rusqlite::{Connection, params};
 
 use super::Writer;
-use crate::{audience, discarded, event_rows, owners::deferred_sharing, query::RELEASED};
+use crate::{
+    events::{audience, discarded, event_rows},
+    owners::deferred_sharing,
+    query::RELEASED,
+};
 
 /// The topic id in log entries without a topic. Real ids start at 1.
 const NO_TOPIC: i64 = 0;

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use super::Writer;
 use crate::{
-    audience, discarded, event_rows,
+    events::{audience, discarded, event_rows},
     replicas::{decisions, history, private_events},
 };
 

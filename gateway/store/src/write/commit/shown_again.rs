@@ -5,7 +5,7 @@ use rusqlite::{Connection, OptionalExtension};
 
 use super::Writer;
 use crate::{
-    audience, event_rows, hidden,
+    events::{audience, event_rows, hidden},
     query::{self, SHOWN_AGAIN},
     sending::streams,
 };

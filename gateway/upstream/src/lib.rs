@@ -1,14 +1,14 @@
 //! Exchanges events with other Nostr relays: the `[[upstream]]` streams and the one-time `sync`.
 //!
-//! [`Streams`] runs a [`Stream`](stream::Stream) for each [`UpstreamConfig`]. A note goes from one relay of a
+//! [`Streams`] runs a [`Stream`](streams::stream::Stream) for each [`UpstreamConfig`]. A note goes from one relay of a
 //! stream to another like this:
 //!
-//! 1. The [`UpstreamRelay`](relay::UpstreamRelay) of the first relay keeps a connection open, and subscribes.
+//! 1. The [`UpstreamRelay`](receive::UpstreamRelay) of the first relay keeps a connection open, and subscribes.
 //!    Its [`Connection`](relays::Connection) checks the note against the filters, but does not verify it.
 //!    If the note was published while there was no connection, [`Backfill`](backfill::Backfill) fetches it.
-//! 2. An [`IntakeBatch`](intake::IntakeBatch) records its id in [`SeenEvents`](seen::SeenEvents), so that it is
+//! 2. An [`IntakeBatch`](receive::intake::IntakeBatch) records its id in [`SeenEvents`](receive::seen::SeenEvents), so that it is
 //!    not sent back, and submits it to the pipeline. [`Intake`] limits the bytes in flight over all streams.
-//! 3. The [`IntakeResult`](intake::IntakeResult) says whether it must be fetched again.
+//! 3. The [`IntakeResult`](receive::intake::IntakeResult) says whether it must be fetched again.
 //!    [`Coverage`](backfill::Coverage) records the spans of time whose events are all committed.
 //! 4. The second relay's task in [`publish`] reads the note from the event log. If its
 //!    [`PublishSelection`](nostr_gateway_pipeline::sending::PublishSelection) chooses the note, it enters the
@@ -24,42 +24,30 @@
 mod backfill;
 pub mod config;
 mod context;
-mod egress_policy;
 pub mod follow;
-mod intake;
-mod key;
 mod mail;
 pub mod one_time_sync;
-mod problems;
-mod progress;
 mod publish;
-mod quota;
-mod refused_events;
-mod relay;
-mod relay_query;
-mod relay_status;
+mod receive;
 pub mod relays;
-mod seen;
-mod stream;
 mod streams;
 #[cfg(test)]
 mod tests;
-mod waiting_events;
 
 pub use config::UpstreamConfig;
-pub use egress_policy::EgressPolicy;
 pub use follow::{Exception, FollowStatus};
-pub use intake::Intake;
-pub use key::load_or_create as own_key;
 pub use mail::MailConnector;
-pub use progress::FetchProgress;
 pub use publish::{
     OwedEntry, OwedPages, PublishState, RelayAccount, SavedStreams, outcomes as publish_outcomes,
 };
-pub use relay_status::RelayState;
-pub use relays::{RelayClientOptions, Relays};
-pub use stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus};
-pub use streams::{Applied, StartStreams, StreamError, StreamReport, StreamState, Streams};
+pub use receive::intake::Intake;
+pub use relays::{EgressPolicy, RelayClientOptions, Relays, key::load_or_create as own_key};
+pub use streams::{
+    Applied, StartStreams, StreamError, StreamReport, StreamState, Streams,
+    progress::FetchProgress,
+    relay_status::RelayState,
+    stream::{ConfiguredRelayStatus, StreamSetup, StreamStatus},
+};
 // The helpers that are shared with the scenarios expect these in the crate root.
 #[cfg(test)]
 use tests::{events, free_port};

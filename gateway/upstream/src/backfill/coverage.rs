@@ -265,7 +265,7 @@ fn coalesce(mut spans: Vec<Span>) -> Vec<Span> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{backfill::Pending, intake::IntakeResult};
+    use crate::{backfill::Pending, receive::intake::IntakeResult};
 
     fn span(from: u64, until: u64) -> Span {
         Span { from, until }

@@ -7,8 +7,7 @@ use nostr_gateway_protocol::{Event, EventId, Filter, id_set::Difference};
 
 use super::{Backfill, BackfillError, Failed, Listing, probes::including, query::query};
 use crate::{
-    intake::IntakeBatch,
-    relay_query::QueryPart,
+    receive::{intake::IntakeBatch, relay_query::QueryPart},
     relays::{Answer, Cause, Connection, Priority},
 };
 

@@ -10,7 +10,7 @@ use nostr_gateway_protocol::{Event, EventId, Filter, embedded::REPOST_KINDS};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{Backfill, BackfillError, BackfillState, Failed, Pager, coverage, pager::PageProgress};
-use crate::relay_query::QueryPart;
+use crate::receive::relay_query::QueryPart;
 
 /// How late an event may reach a relay, and still be fetched by the next connection.
 pub const LOOK_BACK_S: u64 = 6 * 3_600;

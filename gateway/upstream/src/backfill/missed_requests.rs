@@ -7,7 +7,7 @@ use nostr_gateway_sys::clock::unix_now;
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::{Backfill, BackfillError, BackfillState, Coverage, Pager};
-use crate::relay_query::QueryPart;
+use crate::receive::relay_query::QueryPart;
 
 /// Makes the key of the last absence that was read differ from that of its query.
 const OF_ABSENCE: QueryPartId = 0x6162_7365_6e63_6521;

@@ -46,11 +46,14 @@ use reconcile::{Purpose, ReconcileOutcome};
 
 use super::{
     config::History,
-    intake::{IntakeBatch, IntakeResult, IntakeSource},
-    quota::DailyQuota,
-    relay_query::QueryPart,
-    relay_status::RelayStatusTracker,
     relays::{Batch, Cause, Connection, NegError, RelayClientError},
+};
+use crate::{
+    receive::{
+        intake::{IntakeBatch, IntakeResult, IntakeSource},
+        relay_query::QueryPart,
+    },
+    streams::{quota::DailyQuota, relay_status::RelayStatusTracker},
 };
 
 /// After a failed reconciliation, only paging is used for this long.

@@ -13,7 +13,7 @@ use super::{
     query::{Reply, filters_per_request, query},
 };
 use crate::{
-    intake::IntakeBatch,
+    receive::intake::IntakeBatch,
     relays::{Answer, Batch, Cause, Fetch, Priority},
 };
 

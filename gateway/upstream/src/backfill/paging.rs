@@ -11,7 +11,10 @@ use nostr_gateway_sys::clock::unix_now;
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::{Backfill, BackfillError, Coverage, Failed, Pager, Pending};
-use crate::{intake::IntakeBatch, progress::share_read, relay_query::QueryPart};
+use crate::{
+    receive::{intake::IntakeBatch, relay_query::QueryPart},
+    streams::progress::share_read,
+};
 
 /// A gap of a query that was read to its end.
 pub(super) struct ReadGap {

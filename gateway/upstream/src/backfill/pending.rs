@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use nostr_gateway_pipeline::Span;
 
-use crate::intake::IntakeResult;
+use crate::receive::intake::IntakeResult;
 
 /// Spans that are complete as soon as their events are committed. Each event carries the number of its span.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use nostr_gateway_protocol::{Event, Filter};
 
 use crate::{
-    intake::IntakeBatch,
+    receive::intake::IntakeBatch,
     relays::{Answer, Connection, Fetch, Fetched, RelayClientError},
 };
 

@@ -24,8 +24,7 @@ use super::{
     probes::{self, NOSTR_EPOCH},
 };
 use crate::{
-    intake::IntakeSource,
-    relay_query::QueryPart,
+    receive::{intake::IntakeSource, relay_query::QueryPart},
     relays::{Connection, NegError},
 };
 

@@ -18,7 +18,7 @@ use super::{
     people,
     session::{Failure, Session},
 };
-use crate::{backfill::BackfillError, intake::IntakeBatch};
+use crate::{backfill::BackfillError, receive::intake::IntakeBatch};
 
 /// The number of answers for each target and kind.
 type AnswerCounts = HashMap<(Reference, u16), usize>;

@@ -3,7 +3,7 @@
 use nostr_gateway_pipeline::{Seq, Span, StoreError, traits::store::upstream::QueryPartId};
 
 use super::LIVE_S;
-use crate::relay::UpstreamRelay;
+use crate::receive::UpstreamRelay;
 
 /// Makes its key differ from that of the pass.
 const OF_LOG: QueryPartId = 0x0000_0000_006c_6f67;

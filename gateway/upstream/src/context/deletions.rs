@@ -14,7 +14,7 @@ use tokio::{sync::Mutex, time::Instant};
 use super::session::Session;
 use crate::{
     backfill::{BackfillError, BackfillState, LOOK_BACK_S},
-    relay_query::QueryPart,
+    receive::relay_query::QueryPart,
     relays::Priority,
 };
 

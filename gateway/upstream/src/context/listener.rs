@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Note, live::OVERLAP_EVENTS, session::Session};
 use crate::{
     backfill::BackfillError,
-    relay_query::is_broad,
+    receive::relay_query::is_broad,
     relays::{Cause, Diagnosis, Reply, Subscription},
 };
 

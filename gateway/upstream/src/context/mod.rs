@@ -47,7 +47,7 @@ pub use note::{Lead, Note};
 use passes::Passed;
 pub use stream::StreamContext;
 
-use crate::{progress::Stage, publish::AnswerSelection, relay_query::RelayQuery};
+use crate::{publish::AnswerSelection, receive::relay_query::RelayQuery, streams::progress::Stage};
 
 /// Notes of this age get their context live.
 const LIVE_S: u64 = 7 * 86_400;

@@ -20,8 +20,10 @@ use super::{
     refetch::{ContextRefetch, PendingRefetch},
 };
 use crate::{
-    backfill::LOOK_BACK_S, config::History, progress::share_read, relay::UpstreamRelay,
-    relay_query::QueryPart,
+    backfill::LOOK_BACK_S,
+    config::History,
+    receive::{UpstreamRelay, relay_query::QueryPart},
+    streams::progress::share_read,
 };
 
 const PAGE: u64 = 1_000;

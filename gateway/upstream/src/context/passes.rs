@@ -14,7 +14,7 @@ use super::{
     checkpoint::Checkpoint,
     pass::{Depth, Pass, sent_replies},
 };
-use crate::{progress::Stage, relay::UpstreamRelay};
+use crate::{receive::UpstreamRelay, streams::progress::Stage};
 
 /// How often the answers to old notes are requested. Less than a day, because sessions end at fixed intervals.
 const OLD_NOTES_INTERVAL_S: u64 = 23 * 3_600;

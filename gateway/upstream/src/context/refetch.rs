@@ -4,7 +4,7 @@ use nostr_gateway_pipeline::{
     Span, StoreError, refetch::Source, traits::store::upstream::QueryPartId,
 };
 
-use crate::relay::UpstreamRelay;
+use crate::receive::UpstreamRelay;
 
 /// Makes its key differ from that of the pass.
 const OF_REFETCH: QueryPartId = 0x0072_6566_6574_6368;

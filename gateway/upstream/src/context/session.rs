@@ -18,7 +18,7 @@ use tokio::{
 use super::{RelayContext, watched::Watched};
 use crate::{
     backfill::BackfillError,
-    relay::UpstreamRelay,
+    receive::UpstreamRelay,
     relays::{Batch, Cause, Connection},
 };
 

@@ -19,7 +19,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Lead, Note, RelayContext, deletions::DeliveredAuthors};
-use crate::{StreamSetup, UpstreamConfig, quota::DailyQuota, relay_query::RelayQuery};
+use crate::{
+    StreamSetup, UpstreamConfig, receive::relay_query::RelayQuery, streams::quota::DailyQuota,
+};
 
 /// Wants that are not passed on again, and for how long.
 const MAX_FORWARDED: usize = 50_000;

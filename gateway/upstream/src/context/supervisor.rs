@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{RelayContext, session::Session};
 use crate::{
     backfill::BackfillError,
-    relay::{MAX_QUIET_CUTS, UpstreamRelay},
+    receive::{MAX_QUIET_CUTS, UpstreamRelay},
     relays::{Cause, Connection, Purpose},
 };
 

@@ -21,7 +21,9 @@ use super::{
     session::{Failure, RETRY_INTERVAL, Session},
 };
 use crate::{
-    backfill::BackfillError, quota::DailyQuota, relay_status::RelayState, relays::Priority,
+    backfill::BackfillError,
+    relays::Priority,
+    streams::{quota::DailyQuota, relay_status::RelayState},
 };
 
 /// A new session drops notes that are no longer live, and finds what the subscriptions have missed.

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     context::{Lead, StreamContext},
-    quota::DailyQuota,
+    streams::quota::DailyQuota,
 };
 
 /// The time before each attempt, in seconds. The later ones are for a relay list that is slow to arrive.

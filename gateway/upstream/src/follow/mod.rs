@@ -35,9 +35,8 @@ use relay_address::RelayAddress;
 pub use relay_address::{AddressRefusal, AddressRules};
 pub use status::{Exception, FollowStatus, NamedAuthors, VisitStatus};
 
-use super::{
-    config::UpstreamConfig, context::StreamContext, relay::UpstreamRelay, relay_query::RelayQuery,
-};
+use super::{config::UpstreamConfig, context::StreamContext};
+use crate::receive::{UpstreamRelay, relay_query::RelayQuery};
 use actor::FollowActor;
 
 /// Well-known relays that collect profiles, follow lists and relay lists, and have no notes.

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     config::{History, UpstreamConfig},
-    relay_query::{QueryPart, RelayQuery, fingerprint},
+    receive::relay_query::{QueryPart, RelayQuery, fingerprint},
 };
 
 /// A stream without history wants the answers to notes of this age.

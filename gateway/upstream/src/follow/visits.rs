@@ -7,7 +7,7 @@ use nostr_gateway_protocol::context::Want;
 use nostr_gateway_sys::backoff::doubled;
 
 use super::{relay_address::RelayAddress, relay_authors::PlannedQuery, status::VisitStatus};
-use crate::relay::VisitError;
+use crate::receive::VisitError;
 
 pub(super) const VISIT_INTERVAL_S: u64 = 86_400;
 const MIN_BACKOFF: Duration = Duration::from_secs(120);

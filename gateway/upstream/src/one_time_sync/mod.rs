@@ -28,9 +28,11 @@ use url::Url;
 use super::{
     backfill::BackfillError,
     config::SYNC_NAME,
+    relays::{Access, Cause, Connection, Purpose, RelayClientError, RelayClientOptions, Relays},
+};
+use crate::receive::{
     intake::{Intake, IntakeSource},
     refused_events::RefusedEvents,
-    relays::{Access, Cause, Connection, Purpose, RelayClientError, RelayClientOptions, Relays},
     seen::SeenEvents,
 };
 

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use super::{MAX_EVENTS, RelaySyncError, SyncRun};
 use crate::{
     backfill::{BackfillError, Listing, Pager, Reconciler},
-    intake::IntakeBatch,
+    receive::intake::IntakeBatch,
     relays::Cause,
 };
 

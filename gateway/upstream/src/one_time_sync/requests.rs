@@ -6,7 +6,7 @@ use nostr_gateway_protocol::{Event, EventId, Filter, stream_filter};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{RelaySyncError, SyncRun, publish::IDS};
-use crate::relay_query::DELETION_LOOKBACK_S;
+use crate::receive::relay_query::DELETION_LOOKBACK_S;
 
 impl SyncRun<'_> {
     /// Fetches the requests, if that is wanted. Returns those that the relay lacks.

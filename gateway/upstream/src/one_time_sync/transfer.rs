@@ -6,7 +6,7 @@ use nostr_gateway_protocol::EventId;
 use super::{RelaySyncError, SyncRun};
 use crate::{
     backfill::{Delivery, Listing, request_ids},
-    intake::IntakeBatch,
+    receive::intake::IntakeBatch,
 };
 
 /// Concurrent requests.

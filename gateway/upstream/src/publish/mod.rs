@@ -29,7 +29,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::relays::{Connection, PublishRefusal, SendResult};
-use crate::quota::DailyQuota;
+use crate::streams::quota::DailyQuota;
 pub use answers::AnswerSelection;
 use delivery::Sending;
 use loss_check::Reconnect;

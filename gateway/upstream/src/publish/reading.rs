@@ -12,7 +12,7 @@ use nostr_gateway_sys::clock::unix_now;
 use tokio::time::Instant;
 
 use super::{AnswerSelection, PAGE, RelayPublisher};
-use crate::quota::DailyQuota;
+use crate::streams::quota::DailyQuota;
 
 type ChosenEntries = Vec<(LogEntry, Chosen)>;
 

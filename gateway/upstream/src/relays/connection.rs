@@ -12,10 +12,10 @@ use tokio::{
 use super::{
     Access, NegError, NegSession, Priority, Purpose, RelayClientError, RelayClientStats,
     RemoteLimits, RemoteRelay, RequestLimits, Unavailable, is_rate_limit,
-    known_events::KnownEvents,
     limits::{Fitted, GUESS_TTL, LIMIT_TTL, Limit},
     link::{Client, Link},
     pacing::{Lane, Ticket},
+    read::known_events::KnownEvents,
     remote::Treatment,
 };
 

@@ -8,7 +8,7 @@ use nostr_gateway_sys::{clock::unix_now, recent_set::RecentSet};
 use super::{
     RemoteLimits,
     client::SUBSCRIPTIONS,
-    filter_lists::{List, length},
+    read::filter_lists::{List, length},
 };
 
 /// How long a limit holds that a relay has shown. After that, wider requests are tried again.

@@ -9,7 +9,7 @@ use tokio::{sync::RwLock, time::Instant};
 use super::{
     Access, Purpose, RelayClientError, RemoteLimits,
     client::{RelayClient, pool::PooledRelay},
-    known_events::LongestAnswer,
+    read::known_events::LongestAnswer,
 };
 
 /// The client that serves a websocket.

@@ -21,27 +21,13 @@ mod backoff;
 mod client;
 mod connect;
 mod connection;
-mod counts;
-mod diagnosis;
-mod evidence;
-mod fetch;
-mod filter_lists;
-mod known_events;
+pub(crate) mod key;
 mod limits;
 mod link;
-mod losses;
-mod markers;
-mod ok_message;
 mod pacing;
-mod read_budget;
-mod refusal;
-mod refused_sends;
+mod read;
 mod remote;
-mod request;
 mod send;
-mod send_window;
-mod silent_limits;
-mod subscription;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -60,21 +46,23 @@ pub use client::{
 };
 pub use connect::Unavailable;
 pub use connection::Connection;
-pub use counts::{Count, is_countable};
-pub use diagnosis::Diagnosis;
-pub use evidence::Batch;
-pub use fetch::{Answer, Fetch, Fetched};
 pub use limits::RequestLimits;
-pub use losses::ENDS_CONNECTION;
-pub use ok_message::PublishRefusal;
 pub use pacing::Priority;
-pub(crate) use read_budget::MAX_EVIDENCE_BYTES;
-pub use refusal::{Cause, is_rate_limit};
+pub(crate) use read::read_budget::MAX_EVIDENCE_BYTES;
+pub use read::{
+    counts::{Count, is_countable},
+    diagnosis::Diagnosis,
+    evidence::Batch,
+    fetch::{Answer, Fetch, Fetched},
+    refusal::{Cause, is_rate_limit},
+    subscription::{Reply, Subscription},
+};
 pub use remote::RemoteRelay;
-pub use send::{Delay, Outgoing, SendResult, Withholding};
-pub use subscription::{Reply, Subscription};
+pub use send::{
+    Delay, Outgoing, SendResult, Withholding, egress_policy::EgressPolicy, losses::ENDS_CONNECTION,
+    ok_message::PublishRefusal,
+};
 
-use crate::EgressPolicy;
 use client::pool::RelayPool;
 
 /// With more relays than this, those that are no longer used are dropped.

@@ -22,16 +22,16 @@ use super::{
     Access, Priority, Reached, Services,
     client::NoticeKind,
     connect::Connections,
-    counts::CountFaults,
-    known_events::KnownEvents,
     limits::{LIMIT_TTL, LearnedLimits, Limit},
-    losses::LostEvents,
     pacing::{Lane, Pacing},
-    read_budget::ReadMeter,
-    refusal::{is_rate_limit, wording},
-    refused_sends::RefusedSends,
-    send_window::SendWindow,
-    silent_limits::TrustedLengths,
+    read::{
+        counts::CountFaults,
+        known_events::KnownEvents,
+        read_budget::ReadMeter,
+        refusal::{is_rate_limit, wording},
+        silent_limits::TrustedLengths,
+    },
+    send::{losses::LostEvents, refused_sends::RefusedSends, send_window::SendWindow},
 };
 
 /// Longer than the longest delay between two attempts.

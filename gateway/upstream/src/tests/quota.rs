@@ -6,7 +6,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{events, gateway::Gateway};
-use crate::quota::DailyQuota;
+use crate::streams::quota::DailyQuota;
 
 #[tokio::test(start_paused = true)]
 async fn a_count_is_saved_under_its_name_once_it_exceeds_a_hundredth_of_the_limit() {

@@ -7,7 +7,7 @@ use nostr_gateway_protocol::PublicKey;
 use tokio::time::Instant;
 
 use super::FollowActor;
-use crate::{follow::lists::RELAY_LIST, relay_query::QueryPart};
+use crate::{follow::lists::RELAY_LIST, receive::relay_query::QueryPart};
 
 /// A search waits no longer, because a rate limit can make it take hours.
 const MAX_WAIT: Duration = Duration::from_secs(1_800);

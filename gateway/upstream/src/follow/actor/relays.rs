@@ -10,8 +10,10 @@ use tokio_util::sync::CancellationToken;
 use super::FollowActor;
 use crate::{
     follow::{Trust, lookups::Surroundings, relay_address::RelayAddress, visits::Errand},
-    relay::{UpstreamRelay, VisitError},
-    relay_query::{QueryPart, RelayQuery},
+    receive::{
+        UpstreamRelay, VisitError,
+        relay_query::{QueryPart, RelayQuery},
+    },
 };
 
 /// Visits in flight.

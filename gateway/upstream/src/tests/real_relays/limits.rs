@@ -10,7 +10,7 @@ use super::{
     scene::Scene,
 };
 use crate::{
-    relay_query::fingerprint,
+    receive::relay_query::fingerprint,
     tests::{
         Gateway, Relay,
         context::{Thread, bridge, complete},

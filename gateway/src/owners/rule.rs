@@ -1,7 +1,7 @@
 //! The rule for `/`: which events of clients are shared. `docs/spec/sharing.md` has it as a table.
 //!
 //! It looks at how an event is written, because most clients do not authenticate, and some stop reading or
-//! lose the note if a relay asks them to. It judges only the client; `pipeline/placement.rs` decides where the event goes.
+//! lose the note if a relay asks them to. It judges only the client; `pipeline/placement/mod.rs` decides where the event goes.
 
 use crate::pipeline::{ClientApp, LocalReason, RelayHost, config::SharedAuthors};
 

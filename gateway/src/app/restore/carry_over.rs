@@ -1,5 +1,5 @@
 //! Copies the state that a restore must not roll back, such as removed members, from the previous data into the
-//! restored data. This happens before the gateway uses the network. `store/restore_rules.rs` declares that state.
+//! restored data. This happens before the gateway uses the network. `store/restore/rules.rs` declares that state.
 
 mod access;
 mod events;

@@ -1,4 +1,4 @@
--- Makes the salvaged rows agree with one another. `store/audience.rs` explains the numbers of audiences.
+-- Makes the salvaged rows agree with one another. `store/events/audience.rs` explains the numbers of audiences.
 
 -- A page that may have been free can hold what was removed, or an earlier copy of a stored event.
 DELETE FROM events WHERE row IN (SELECT row FROM repair_doubtful) AND (

@@ -29,6 +29,7 @@ pub mod cli;
 #[allow(rustdoc::all, reason = "its comments are help texts")]
 pub mod commands;
 pub mod config;
+pub mod deliveries;
 mod first_steps;
 mod log_queue;
 pub mod owners;

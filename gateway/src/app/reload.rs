@@ -24,8 +24,8 @@ use crate::{
     commands::preview::settings::effects,
     commands::proxy,
     config::{self, Config, Loaded, Sources, needing_restart, stream_warning},
+    deliveries::Deliveries,
     gossip::Membership,
-    owners::OwnerService,
     pipeline::{PrivateTopics, Routes, Routing, StoreError},
     protocol::TopicName,
     secrets::config::SecretsConfig,
@@ -63,7 +63,7 @@ pub(super) struct Reloading {
     pub topics: Arc<Membership>,
     pub routing: Arc<Routing>,
     pub streams: Arc<Streams>,
-    pub owners: Arc<OwnerService>,
+    pub deliveries: Arc<Deliveries>,
 }
 
 /// The state of the configuration, for `status`.
@@ -332,7 +332,7 @@ impl Reloading {
         let applied = self.streams.apply(&next.upstream).await;
         if applied.is_ok() {
             running.upstream.clone_from(&next.upstream);
-            self.owners.configure_outbox(&next.outbox);
+            self.deliveries.configure_outbox(&next.outbox);
             running.outbox.clone_from(&next.outbox);
             // Some of these topics become private only after a restart. Until then a public topic may have
             // the same name, and events meant for the private one must not be routed there.

@@ -23,9 +23,10 @@ use crate::{
     commands::{Gateway, Running, backup::DailyBackups},
     config::{Config, SetBy, Sources},
     data_dir::DataDir,
+    deliveries::{Deliveries, DeliverySetup},
     gossip::{self, Gossip, ReplicaServices, StartGossip, VisitRules},
     metrics::Metrics,
-    owners::{OwnerService, OwnerSetup},
+    owners::{Inboxes, OwnerService, OwnerSetup, load_inboxes},
     page::Sessions,
     pipeline::{RotationPolicy, SecretStore, UpstreamStore, rights::RightsChange},
     problems::SecretsMonitor,
@@ -38,6 +39,7 @@ use crate::{
     subscriptions::Subscriptions,
     tasks::Tasks,
     upstream::{Intake, MailConnector, StartStreams, StreamSetup, Streams},
+    ways::Ways,
 };
 use servers::RelayServices;
 
@@ -72,9 +74,19 @@ impl App {
         startup.start_rights().await;
         let files = startup.start_files(&gossip).await?;
         let streams = startup.start_streams().await?;
-        let owners = startup.start_owners(&gossip, &streams, &files).await?;
-        startup.start_mail(&gossip, &owners);
-        let reload = startup.watch_config(sources, &gossip, &streams, &owners);
+        let inboxes = startup.load_inboxes().await?;
+        let deliveries = startup.start_deliveries(&gossip, &inboxes);
+        let ways = Ways {
+            store: startup.local.store.clone(),
+            routing: startup.local.routing.clone(),
+            gossip: gossip.clone(),
+            files: files.clone(),
+            streams: streams.clone(),
+            deliveries: deliveries.clone(),
+        };
+        let owners = startup.start_owners(&ways, inboxes).await?;
+        startup.start_mail(&gossip, &deliveries);
+        let reload = startup.watch_config(sources, &gossip, &streams, &deliveries);
         let banner = startup.banner(&ports, &gossip)?;
 
         let (restores, restore_requests) = RestoreService::new();
@@ -88,6 +100,7 @@ impl App {
             &gossip,
             [
                 streams.clone(),
+                deliveries.clone(),
                 owners.clone(),
                 reload.clone(),
                 files.clone(),
@@ -109,6 +122,8 @@ impl App {
             endpoint: config.endpoint.clone(),
             discovery: config.discovery.clone(),
             owners: owners.clone(),
+            deliveries,
+            ways,
             sites,
             secrets,
             phone: ports.phone,
@@ -329,45 +344,61 @@ impl<'a> Startup<'a> {
         Ok(streams)
     }
 
-    async fn start_owners(
-        &self,
-        gossip: &Arc<Gossip>,
-        streams: &Arc<Streams>,
-        files: &Arc<Files>,
-    ) -> anyhow::Result<Arc<OwnerService>> {
-        let Self { config, secrets, own_urls, local, upstreams, .. } = self;
-        let discovery = &config.discovery;
-        let watching = local.relays.clone().follow_network(gossip.network_changes());
-        self.spawn_until_stop("network changes", watching);
-        OwnerService::start(
-            OwnerSetup {
-                rights: local.rights.clone(),
-                from: config.topics.from,
-                store_protected: config.relay.store_protected,
-                inbox: config.inbox.clone(),
-                endpoint: config.endpoint.clone(),
-                discovers: discovery.dht || discovery.mdns || !discovery.peers.is_empty(),
-                own_urls: own_urls.clone(),
-                store: local.store.clone(),
-                routing: local.routing.clone(),
-                gossip: gossip.clone(),
-                files: files.clone(),
-                streams: streams.clone(),
-                secrets: secrets.clone(),
-                relays: local.sync_services(),
-                tasks: upstreams.clone(),
-            },
-            config.outbox.clone(),
-        )
-        .await
-        .context("cannot load the state of the owners")
+    async fn load_inboxes(&self) -> anyhow::Result<Arc<Inboxes>> {
+        let inboxes = load_inboxes(self.local.store.owners(), &*self.secrets).await;
+        Ok(Arc::new(inboxes.context("cannot load the state of the owners")?))
     }
 
-    fn start_mail(&self, gossip: &Gossip, owners: &OwnerService) {
+    fn start_deliveries(&self, gossip: &Gossip, inboxes: &Arc<Inboxes>) -> Arc<Deliveries> {
+        let Self { config, own_urls, local, upstreams, .. } = self;
+        let watching = local.relays.clone().follow_network(gossip.network_changes());
+        self.spawn_until_stop("network changes", watching);
+
+        let setup = DeliverySetup {
+            endpoint: config.endpoint.clone(),
+            connects_directly: config.inbox.direct,
+            own_inboxes: inboxes.clone(),
+            own_urls: own_urls.clone(),
+            store: local.store.clone(),
+            relays: local.sync_services(),
+            tasks: upstreams.clone(),
+        };
+        Deliveries::start(setup, config.outbox.clone())
+    }
+
+    async fn start_owners(
+        &self,
+        ways: &Ways,
+        inboxes: Arc<Inboxes>,
+    ) -> anyhow::Result<Arc<OwnerService>> {
+        let Self { config, secrets, local, upstreams, .. } = self;
+        let discovery = &config.discovery;
+        let setup = OwnerSetup {
+            rights: local.rights.clone(),
+            from: config.topics.from,
+            store_protected: config.relay.store_protected,
+            inbox: config.inbox.clone(),
+            endpoint: config.endpoint.clone(),
+            discovers: discovery.dht || discovery.mdns || !discovery.peers.is_empty(),
+            inboxes,
+            deliveries: ways.deliveries.clone(),
+            ways: ways.clone(),
+            store: local.store.clone(),
+            routing: local.routing.clone(),
+            gossip: ways.gossip.clone(),
+            streams: ways.streams.clone(),
+            secrets: secrets.clone(),
+            relays: local.sync_services(),
+            tasks: upstreams.clone(),
+        };
+        OwnerService::start(setup).await.context("cannot load the state of the owners")
+    }
+
+    fn start_mail(&self, gossip: &Gossip, deliveries: &Deliveries) {
         gossip.use_mail_relays(Arc::new(MailConnector {
             relays: self.local.relays.clone(),
             options: self.local.client_options.clone(),
-            address_rules: owners.address_rules(),
+            address_rules: deliveries.address_rules(),
             tasks: self.background.clone(),
         }));
     }
@@ -377,11 +408,11 @@ impl<'a> Startup<'a> {
         sources: Sources,
         gossip: &Gossip,
         streams: &Arc<Streams>,
-        owners: &Arc<OwnerService>,
+        deliveries: &Arc<Deliveries>,
     ) -> Arc<Reload> {
         let Self { local, upstreams, .. } = self;
         let parts = Reloading {
-            owners: owners.clone(),
+            deliveries: deliveries.clone(),
             topics: gossip.membership().clone(),
             routing: local.routing.clone(),
             streams: streams.clone(),

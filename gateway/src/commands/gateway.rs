@@ -12,6 +12,7 @@ use crate::{
     app::{GatewayCore, Phone, Reload, Sites, restore::RestoreService},
     audit::Audit,
     config::Config,
+    deliveries::Deliveries,
     gossip::{
         Gossip,
         config::{DiscoveryConfig, EndpointConfig},
@@ -24,6 +25,7 @@ use crate::{
     relay::Moderator,
     store::{Store, refusals::RefusalLog},
     upstream::{SavedStreams, StreamError, Streams, UpstreamConfig},
+    ways::Ways,
 };
 
 pub struct Gateway {
@@ -61,6 +63,8 @@ pub struct Running {
     pub proxy_listen: Vec<std::net::SocketAddr>,
     pub restores: RestoreService,
     pub owners: Arc<OwnerService>,
+    pub deliveries: Arc<Deliveries>,
+    pub ways: Ways,
     pub gossip: Arc<Gossip>,
     pub streams: Arc<Streams>,
     pub reload: Arc<Reload>,

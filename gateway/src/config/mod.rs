@@ -33,8 +33,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     admin::config::AdminConfig,
+    deliveries::config::OutboxConfig,
     gossip::config::{DiscoveryConfig, EndpointConfig, SyncConfig},
-    owners::config::{InboxConfig, OutboxConfig},
+    owners::config::InboxConfig,
     pipeline::{
         budget::{BudgetConfig, TopicBudgetConfig},
         config::{LimitsConfig, PrivateTopicConfig, RouteConfig, TopicsConfig},

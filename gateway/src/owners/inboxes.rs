@@ -21,7 +21,7 @@ use super::{OwnerError, OwnerService, OwnerSetup};
 use crate::{
     clock::unix_now,
     gossip::inbox::{InboxServer, configured_relays, local_socket},
-    pipeline::{Secret, StoreError},
+    pipeline::{Owners, Secret, SecretError, SecretStore, StoreError},
     protocol::{
         PublicKey, hex,
         inbox::{CARD, CARD_LIFETIME_S, Card},
@@ -35,7 +35,7 @@ const CARD_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The beginning of the names of their keys in the secret store.
 pub const INBOX_SECRETS: &str = "inbox/";
 
-pub type Inboxes = BTreeMap<PublicKey, Inbox>;
+pub type Inboxes = tokio::sync::Mutex<BTreeMap<PublicKey, Inbox>>;
 
 pub struct Inbox {
     key: SecretKey,
@@ -93,15 +93,17 @@ fn secret_name(owner: &PublicKey) -> String {
 }
 
 /// Loads the inboxes that are turned on: those with a key in the secret store.
-pub async fn load(setup: &OwnerSetup) -> Result<Inboxes, OwnerError> {
-    let mut inboxes = Inboxes::new();
-    for owner in setup.store.owners().all().iter() {
-        if let Some(key) = setup.secrets.get(&secret_name(owner)).await?.and_then(|key| key.array())
-        {
+pub async fn load_inboxes(
+    owners: &Owners,
+    secrets: &dyn SecretStore,
+) -> Result<Inboxes, SecretError> {
+    let mut inboxes = BTreeMap::new();
+    for owner in owners.all().iter() {
+        if let Some(key) = secrets.get(&secret_name(owner)).await?.and_then(|key| key.array()) {
             inboxes.insert(*owner, Inbox::new(SecretKey::from_bytes(&key)));
         }
     }
-    Ok(inboxes)
+    Ok(Inboxes::new(inboxes))
 }
 
 impl OwnerService {
@@ -131,7 +133,7 @@ impl OwnerService {
             self.check_address(user, address).await?;
         }
         self.add(user).await?;
-        let mut inboxes = self.inboxes.lock().await;
+        let mut inboxes = self.setup.inboxes.lock().await;
         let key = inboxes.get(&user).map_or_else(SecretKey::generate, |inbox| inbox.key.clone());
         secrets.set(&secret_name(&user), Secret::new(key.to_bytes().to_vec())).await?;
         let endpoint = inboxes.entry(user).or_insert_with(|| Inbox::new(key)).endpoint();
@@ -143,7 +145,7 @@ impl OwnerService {
     /// Refuses an address at which the inbox could not listen, because its card would replace a working one.
     async fn check_address(&self, user: PublicKey, address: SocketAddr) -> Result<(), OwnerError> {
         let OwnerSetup { gossip, endpoint, .. } = &self.setup;
-        let inboxes = self.inboxes.lock().await;
+        let inboxes = self.setup.inboxes.lock().await;
         let running = inboxes.get(&user).filter(|inbox| inbox.server.is_ok());
         let current = running.and_then(|inbox| inbox.card.as_ref()?.address);
         let why = if gossip.addresses().contains(&address) {
@@ -164,7 +166,7 @@ impl OwnerService {
     /// Closes an inbox permanently. Returns the request that withdraws its card, if there was an inbox.
     pub async fn close_inbox(&self, owner: PublicKey) -> Result<Option<Value>, OwnerError> {
         self.owner(Some(owner))?;
-        let mut inboxes = self.inboxes.lock().await;
+        let mut inboxes = self.setup.inboxes.lock().await;
         let Some(inbox) = inboxes.get_mut(&owner) else { return Ok(None) };
         self.setup.secrets.delete(&secret_name(&owner)).await?;
         inbox.stop().await;
@@ -182,7 +184,7 @@ impl OwnerService {
     pub(super) async fn inbox_loop(self: Arc<Self>) {
         let rounds = async {
             loop {
-                for (owner, inbox) in self.inboxes.lock().await.iter_mut() {
+                for (owner, inbox) in self.setup.inboxes.lock().await.iter_mut() {
                     if let Err(error) = self.follow_card(*owner, inbox).await {
                         tracing::debug!(%error, "cannot read the card of an inbox");
                     }
@@ -191,14 +193,15 @@ impl OwnerService {
             }
         };
         self.setup.tasks.token().run_until_cancelled(rounds).await;
-        join_all(self.inboxes.lock().await.values_mut().map(Inbox::stop)).await;
+        join_all(self.setup.inboxes.lock().await.values_mut().map(Inbox::stop)).await;
     }
 
     /// Starts, restarts or stops the server, as the stored card says.
     async fn follow_card(&self, owner: PublicKey, inbox: &mut Inbox) -> Result<(), StoreError> {
         let OwnerSetup { store, endpoint, relays, .. } = &self.setup;
         let card = store.current_version(owner, CARD, &hex::encode(&inbox.endpoint())).await?;
-        let card = card.and_then(|card| self.permitted(Card::read(&card, unix_now())?));
+        let card =
+            card.and_then(|card| self.setup.deliveries.permitted(Card::read(&card, unix_now())?));
         let has_changed = card != inbox.card;
         if has_changed {
             inbox.stop().await;

@@ -6,9 +6,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{OwnerError, OwnerService, relay_lists::lists_of};
+use super::{OwnerError, OwnerService};
 use crate::{
     clock::unix_now,
+    deliveries::lists_of,
     pipeline::StoreError,
     protocol::{PublicKey, lists},
     store::owners::list_versions::ListVersion,
@@ -112,10 +113,10 @@ impl OwnerService {
         if !history.identifier.is_empty() {
             filter.tags.push((b'd', vec![history.identifier.clone()]));
         }
-        let relays_checked = self.fetch(owner, &filter).await?.contains(&true);
+        let relays_checked = self.setup.deliveries.fetch(owner, &filter).await?.contains(&true);
         let newest = store.current_version(owner, old.kind, &history.identifier).await?;
         let event = lists::restored(&old, newest.as_ref().unwrap_or(&old), exact, unix_now());
-        let write_relays = self.relays_of(owner, "write").await?;
+        let write_relays = self.setup.deliveries.relays_of(owner, "write").await?;
         Ok((event, RestoredList { restores: chosen.clone(), relays_checked, write_relays }))
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::{
     OwnerService, OwnerSetup,
     clients::{FACT_TTL_S, ttl_of},
-    held::EPHEMERAL_WAIT,
+    deferred::EPHEMERAL_WAIT,
     rule::{self, Evidence},
 };
 use crate::{
@@ -73,7 +73,8 @@ impl OwnerService {
         let (routing, now) = (&self.setup.routing, unix_now());
         let (id, author, kind) = (event.id, event.pubkey, event.kind);
         let is_passed_on = routing.has_default()
-            || self.outbox().config.enabled && self.setup.store.owners().contains(&author);
+            || self.setup.deliveries.outbox().config.enabled
+                && self.setup.store.owners().contains(&author);
         let refusal_of_protected =
             (!self.setup.store_protected && is_passed_on).then_some(PROTECTED);
         let has_private_topics =
@@ -113,19 +114,19 @@ impl OwnerService {
             is_fresh: evidence.is_fresh,
             waits,
             awaits_history,
-            uses_outbox: self.outbox().config.enabled,
+            uses_outbox: self.setup.deliveries.outbox().config.enabled,
             refusal_of_protected,
         };
         let target = Target::Routed(rule);
         let known_relays = if kind == kinds::VANISH {
             // If the store fails, it refuses the request, too.
-            Box::pin(self.relays_to_vanish_from(&event)).await.unwrap_or_default()
+            Box::pin(self.setup.deliveries.relays_to_vanish_from(&event)).await.unwrap_or_default()
         } else {
             BTreeSet::new()
         };
         let stops_outbox = kind == RELAY_LIST
-            && self.outbox().config.enabled
-            && self.relays_in(&event, "write").is_empty();
+            && self.setup.deliveries.outbox().config.enabled
+            && self.setup.deliveries.relays_in(&event, "write").is_empty();
         let ingest = &self.setup.relays.ingest;
         let (outcome, mut remark) =
             ingest.submit_explained(Candidate { event, origin, target }).await;
@@ -147,7 +148,8 @@ impl OwnerService {
             }
             if rule.uses_outbox
                 && !is_cached
-                && let Err(reason) = Box::pin(self.queue_for_relays(id, author, known_relays)).await
+                && let Err(reason) =
+                    Box::pin(self.setup.deliveries.queue_for_relays(id, author, known_relays)).await
             {
                 return (outcome, Some(format!("not sent to your relays: {}", reason.text).into()));
             }
@@ -182,7 +184,7 @@ impl OwnerService {
             && !matches!(event.kind, kinds::DELETION | kinds::VANISH)
             && routing.route(event, now).is_empty()
             && !streams.sends_events()
-            && !(self.outbox().config.enabled && evidence.is_owner)
+            && !(self.setup.deliveries.outbox().config.enabled && evidence.is_owner)
     }
 
     /// Whether an event enters a topic as an answer.

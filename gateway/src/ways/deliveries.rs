@@ -15,12 +15,12 @@ use crate::{
     },
 };
 
-pub(super) struct Deliveries<'a> {
+pub(super) struct DeliveryQueue<'a> {
     pub store: &'a Store,
     pub channels: &'static [Channel],
 }
 
-impl Way for Deliveries<'_> {
+impl Way for DeliveryQueue<'_> {
     fn standing<'a>(&'a self, stored: &'a LocatedEvent, _: Effort) -> Asked<'a, Vec<Report>> {
         async {
             let mut deliveries = self.store.deliveries().of_event(stored.event.id).await?;

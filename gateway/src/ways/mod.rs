@@ -5,18 +5,25 @@
 //! the same saved state in `store/sending/owed.rs`.
 
 mod deliveries;
+mod fate;
+mod location;
 mod mail;
 mod streams;
 mod topics;
+mod waits;
 
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, try_join_all};
 
+pub use fate::Fate;
+pub use location::{DeliveryStatus, EventLocation};
 pub use streams::StreamVerdict;
 pub use topics::TopicReach;
+pub use waits::{WaitStatus, WaitingEvents};
 
 use crate::{
+    deliveries::Deliveries,
     gossip::{Gossip, MailReach},
     pipeline::{Routing, StoreError, StreamRelay, sending::Standing},
     protocol::{EventId, TopicName},
@@ -134,11 +141,12 @@ pub struct Ways {
     pub gossip: Arc<Gossip>,
     pub files: Arc<nostr_gateway_files::Files>,
     pub streams: Arc<Streams>,
+    pub deliveries: Arc<Deliveries>,
 }
 
 impl Ways {
     fn all(&self) -> [Box<dyn Way + '_>; 5] {
-        let deliveries = |channels| deliveries::Deliveries { store: &self.store, channels };
+        let deliveries = |channels| deliveries::DeliveryQueue { store: &self.store, channels };
         [
             Box::new(mail::Mail(self)),
             Box::new(topics::Topics(self)),

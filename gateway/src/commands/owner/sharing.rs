@@ -15,10 +15,11 @@ use crate::{
         preview::relay_name,
     },
     gossip::MailReach,
-    owners::{DeliveryStatus, EventLocation, SharingStatus, WaitingEvents},
+    owners::SharingStatus,
     page::Role,
     plural::pluralize,
     store::owners::deliveries::Channel,
+    ways::{DeliveryStatus, EventLocation, WaitingEvents},
     ways::{StreamVerdict, TopicReach},
 };
 
@@ -38,7 +39,7 @@ impl Command for Where {
     type Reply = EventLocation;
 
     async fn run(&self, gateway: &Context) -> Result<EventLocation, CommandError> {
-        Ok(gateway.running()?.owners.locate(event_id(&self.id)?, self.brief).await?)
+        Ok(gateway.running()?.ways.locate(event_id(&self.id)?, self.brief).await?)
     }
 
     fn audit(&self, _: Option<&EventLocation>) -> Audited {
@@ -142,9 +143,10 @@ impl Command for OwnerSend {
     }
 
     async fn run(&self, gateway: &Context) -> Result<EventLocation, CommandError> {
-        let (owners, id) = (&gateway.running()?.owners, event_id(&self.id)?);
-        owners.send(id, &self.relays).await?;
-        Ok(owners.locate(id, false).await?)
+        let ways = &gateway.running()?.ways;
+        let id = event_id(&self.id)?;
+        ways.send(id, &self.relays).await?;
+        Ok(ways.locate(id, false).await?)
     }
 
     fn audit(&self, reply: Option<&EventLocation>) -> Audited {
@@ -165,7 +167,7 @@ impl Command for Waiting {
     type Reply = WaitingEvents;
 
     async fn run(&self, gateway: &Context) -> Result<WaitingEvents, CommandError> {
-        Ok(gateway.running()?.owners.waiting().await?)
+        Ok(gateway.running()?.ways.waiting().await?)
     }
 
     fn audit(&self, _: Option<&WaitingEvents>) -> Audited {

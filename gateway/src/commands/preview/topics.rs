@@ -50,7 +50,7 @@ async fn unsent_in(
     let mut streams = counter.configured_streams()?;
     streams.retain(|stream| stream.topics.contains(name));
 
-    let owed = counter.running()?.owners.ways().owed().await?;
+    let owed = counter.running()?.ways.owed().await?;
     let stopped = owed.events.iter().filter(|event| match &event.to {
         Recipient::Topic(topic) | Recipient::Mail(topic) => topic == name,
         Recipient::Stream(relay) => streams.iter().any(|stream| stream.name == *relay.stream),

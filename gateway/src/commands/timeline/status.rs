@@ -9,7 +9,7 @@ use crate::{
         format::{escaped, fields, joined, plain},
         upstream::progress_text,
     },
-    owners::INBOXES,
+    deliveries::INBOXES,
     page::Role,
     pipeline::problems::{Problem, ProblemCode},
     plural::pluralize,
@@ -194,7 +194,7 @@ impl Command for TimelineStatus {
             },
         };
         Ok(Timeline {
-            outbox: running.owners.outbox().config.enabled,
+            outbox: running.deliveries.outbox().config.enabled,
             default_topics: running.owners.routing().public_defaults(),
             problems: problems.iter().map(|one| format!("{}: {one}", one.code.name())).collect(),
             ..timeline

@@ -113,9 +113,10 @@ impl Command for CanRetire {
         }
 
         // For a private topic, the comparison above says more. A member that has all events also mails them.
-        let owners = &gateway.running()?.owners;
-        let mut waiting = BTreeSet::from_iter(owners.holds(None).await?.iter().map(|wait| wait.id));
-        let owed = owners.ways().owed().await?;
+        let ways = &gateway.running()?.ways;
+        let mut waiting =
+            BTreeSet::from_iter(ways.waits_before_sharing(None).await?.iter().map(|wait| wait.id));
+        let owed = ways.owed().await?;
         waiting.extend(owed.undecided);
         for event in owed.events {
             if !matches!(&event.to, Recipient::Topic(name) | Recipient::Mail(name) if gateway.private.contains(name))

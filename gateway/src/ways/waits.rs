@@ -8,10 +8,7 @@ use std::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    DeliveryStatus, OwnerService,
-    report::{describe, target_name},
-};
+use super::{DeliveryStatus, Owed, OwedEvent, Recipient, Ways, location::target_name};
 use crate::{
     clock::unix_now,
     commands::format::duration,
@@ -22,7 +19,6 @@ use crate::{
         waiting::{Wait, WaitingEvent},
     },
     upstream::{StreamReport, StreamState},
-    ways::{Owed, OwedEvent, Recipient},
 };
 
 /// For each queue, so that a full one hides no other. Further waits are only counted, and further failures left out.
@@ -85,11 +81,11 @@ pub struct TopicWait {
     pub events: BTreeSet<EventId>,
 }
 
-impl OwnerService {
-    /// The events that are held, or that a way out owes.
+impl Ways {
+    /// The events that wait to be stored or shared, or that a way out owes.
     pub async fn waiting(&self) -> Result<WaitingEvents, StoreError> {
-        let mut events = self.holds(None).await?;
-        let owed = self.ways().owed().await?;
+        let mut events = self.waits_before_sharing(None).await?;
+        let owed = self.owed().await?;
         let topics = self.by_topic(&owed);
         events.extend(owed.events.into_iter().filter_map(|event| self.wait_of(event)));
 
@@ -101,9 +97,9 @@ impl OwnerService {
             *count += 1;
             *count <= MAX_LISTED
         });
-        let mut failed = self.setup.store.deliveries().undelivered().await?;
+        let mut failed = self.store.deliveries().undelivered().await?;
         failed.retain(|delivery| delivery.state == DeliveryState::Failed);
-        let failed = failed.into_iter().take(MAX_LISTED).map(describe).collect();
+        let failed = failed.into_iter().take(MAX_LISTED).map(DeliveryStatus::from).collect();
         Ok(WaitingEvents { total, is_partial: owed.is_partial, events, failed, topics })
     }
 
@@ -111,7 +107,7 @@ impl OwnerService {
     fn by_topic(&self, owed: &Owed) -> Vec<TopicWait> {
         let mut topics = BTreeMap::new();
         for (name, reason) in owed.obstacles.iter().cloned() {
-            let is_public = !self.setup.routing.private.contains(&name);
+            let is_public = !self.routing.private.contains(&name);
             topics.entry(name.clone()).or_insert(TopicWait {
                 name,
                 reason,
@@ -133,11 +129,11 @@ impl OwnerService {
 
     /// `None` for topics and mail, which have lines of their own.
     pub(super) fn wait_of(&self, OwedEvent { id, to, since }: OwedEvent) -> Option<WaitStatus> {
-        let Reason { queue, waits_for, ends } = match to {
+        let WaitDescription { queue, waits_for, ends } = match to {
             Recipient::Topic(_) | Recipient::Mail(_) => return None,
             Recipient::Delivery(to, detail) => self.delivery(&to, &detail),
             Recipient::Stream(relay) => self.stream(&relay),
-            Recipient::StoppedBy(stream) => Reason {
+            Recipient::StoppedBy(stream) => WaitDescription {
                 queue: Queue::Stream,
                 waits_for: format!(
                     "your decision, because the stream {stream} no longer sends it by itself"
@@ -151,41 +147,44 @@ impl OwnerService {
     }
 
     /// The waits of all events or of one, before any way out may take them.
-    pub async fn holds(&self, only: Option<EventId>) -> Result<Vec<WaitStatus>, StoreError> {
-        let waiting = self.setup.store.waiting_events(only).await?;
+    pub async fn waits_before_sharing(
+        &self,
+        only: Option<EventId>,
+    ) -> Result<Vec<WaitStatus>, StoreError> {
+        let waiting = self.store.waiting_events(only).await?;
         let describe = |WaitingEvent { id, wait, since }| {
-            let Reason { queue, waits_for, ends } = self.reason_of_hold(id, wait)?;
+            let WaitDescription { queue, waits_for, ends } = self.describe_wait(id, wait)?;
             Some(WaitStatus { id, queue, waits_for, since, ends })
         };
         Ok(waiting.into_iter().filter_map(describe).collect())
     }
 
-    fn reason_of_hold(&self, id: EventId, wait: Wait) -> Option<Reason> {
+    fn describe_wait(&self, id: EventId, wait: Wait) -> Option<WaitDescription> {
         Some(match wait {
-            Wait::Review { reason } => Reason {
+            Wait::Review { reason } => WaitDescription {
                 queue: Queue::Review,
                 waits_for: format!("your review, held by {reason}"),
                 ends: format!(
                     "`nostr-gateway review approve {id}` publishes it, and `review reject` deletes it"
                 ),
             },
-            Wait::Job { plugin } => Reason {
+            Wait::Job { plugin } => WaitDescription {
                 queue: Queue::Job,
                 waits_for: format!("a check by the plugin {plugin}"),
                 ends: "its job decides, or the event is rejected after a day of running time"
                     .to_owned(),
             },
-            Wait::NewAuthor => Reason {
+            Wait::NewAuthor => WaitDescription {
                 queue: Queue::Sharing,
                 waits_for: "signs that its client is only a cache".to_owned(),
                 ends: "without them, it is shared after five seconds".to_owned(),
             },
-            Wait::PrivateCopy => Reason {
+            Wait::PrivateCopy => WaitDescription {
                 queue: Queue::Sharing,
                 waits_for: "its client to send it to a private topic, too".to_owned(),
                 ends: "otherwise the usual rules apply after two seconds".to_owned(),
             },
-            Wait::Answer(Awaited::Target) => Reason {
+            Wait::Answer(Awaited::Target) => WaitDescription {
                 queue: Queue::Sharing,
                 waits_for: "the event that it answers, which may be private".to_owned(),
                 ends: format!(
@@ -197,9 +196,9 @@ impl OwnerService {
         })
     }
 
-    fn stream(&self, StreamRelay { stream, url }: &StreamRelay) -> Reason {
+    fn stream(&self, StreamRelay { stream, url }: &StreamRelay) -> WaitDescription {
         let mut waits_for = format!("the stream {stream} to send it to {url}");
-        let ends = match self.setup.streams.show(stream) {
+        let ends = match self.streams.show(stream) {
             Some((config, _)) if !config.direction.is_up() => {
                 waits_for = format!("the stream {stream}, which only receives now");
                 format!("it is sent after `nostr-gateway upstream edit {stream} --direction both`")
@@ -211,10 +210,10 @@ impl OwnerService {
                 "it is sent when the stream is not paused and the relay takes events: see `nostr-gateway upstream show {stream}`"
             ),
         };
-        Reason { queue: Queue::Stream, waits_for, ends }
+        WaitDescription { queue: Queue::Stream, waits_for, ends }
     }
 
-    fn delivery(&self, to: &Destination, detail: &str) -> Reason {
+    fn delivery(&self, to: &Destination, detail: &str) -> WaitDescription {
         let target = target_name(to);
         let mut waits_for = match to.channel {
             Channel::Inbox => format!("the inbox of {target}"),
@@ -224,20 +223,20 @@ impl OwnerService {
         if !detail.is_empty() {
             waits_for += &format!(" ({detail})");
         }
-        let ends = if to.channel == Channel::Inbox || self.outbox().config.enabled {
+        let ends = if to.channel == Channel::Inbox || self.deliveries.outbox().config.enabled {
             "the gateway keeps trying, and gives up after a week of running time"
         } else {
             "it is sent if you turn on outbox.enabled within a week"
         };
-        Reason { queue: Queue::Delivery, waits_for, ends: ends.to_owned() }
+        WaitDescription { queue: Queue::Delivery, waits_for, ends: ends.to_owned() }
     }
 
     /// The wait of an answer for the private topics that were restored.
-    fn history(&self) -> Reason {
-        let topics = self.setup.routing.private.catching_up();
+    fn history(&self) -> WaitDescription {
+        let topics = self.routing.private.catching_up();
         let names = Vec::from_iter(topics.iter().map(|topic| topic.as_str())).join(", ");
         let first = topics.first().map(|topic| argument(topic.as_str())).unwrap_or_default();
-        Reason {
+        WaitDescription {
             queue: Queue::Sharing,
             waits_for: format!(
                 "the history of {names}, because it may answer a private event there"
@@ -250,7 +249,7 @@ impl OwnerService {
     }
 }
 
-struct Reason {
+struct WaitDescription {
     queue: Queue,
     waits_for: String,
     ends: String,

@@ -11,7 +11,7 @@ use nostr_gateway_pipeline::LogTail;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::{OwnerService, dispatcher::STORE_RETRY_DELAY};
+use super::{Deliveries, dispatcher::STORE_RETRY_DELAY};
 use crate::{
     clock::unix_now,
     pipeline::{Audience, LogEntry, Origin, Previous, Seq, StoreError, WayOut},
@@ -22,7 +22,7 @@ use crate::{
 /// Up to this many log entries are read again after a restart. The table `deliveries` prevents a second delivery.
 const MAX_UNSAVED: Seq = 1_000;
 
-impl OwnerService {
+impl Deliveries {
     pub(super) async fn update_loop(self: Arc<Self>, token: CancellationToken) {
         let rounds = async {
             // The store logs why it fails.

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::{sync::broadcast::error::RecvError, time::sleep};
 
-use super::{OwnerService, relay_lists::discover_relays};
+use super::{Deliveries, relay_lists::discover_relays};
 use crate::{
     clock::unix_now,
     pipeline::StoreError,
@@ -53,9 +53,9 @@ impl<E: std::fmt::Display> From<E> for Retry {
     }
 }
 
-impl OwnerService {
+impl Deliveries {
     /// Queues a stored event for at least one destination. Returns when this is on disk.
-    pub(super) async fn enqueue(&self, id: EventId, to: Vec<Destination>) -> Result<(), Reason> {
+    pub(crate) async fn enqueue(&self, id: EventId, to: Vec<Destination>) -> Result<(), Reason> {
         let queued = self.setup.store.deliveries().enqueue(id, to).await;
         self.queue_changed.notify_one();
         match queued {

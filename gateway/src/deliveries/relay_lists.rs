@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::{OwnerService, OwnerSetup, config::OutboxConfig};
+use super::{Deliveries, DeliverySetup, config::OutboxConfig};
 use crate::{
-    pipeline::{Origin, StoreError, Target},
+    pipeline::{Candidate, Origin, StoreError, Target},
     protocol::{Event, Filter, PublicKey, normal_url},
     upstream::{
         config::SYNC_NAME,
@@ -36,7 +36,7 @@ pub(super) fn discover_relays(config: &OutboxConfig) -> BTreeSet<String> {
     config.discover.iter().filter_map(|url| normal_url(url)).collect()
 }
 
-pub(super) fn address_rules(setup: &OwnerSetup, config: &OutboxConfig) -> AddressRules {
+pub(super) fn address_rules(setup: &DeliverySetup, config: &OutboxConfig) -> AddressRules {
     AddressRules {
         private: config.allow_private_relays,
         hidden: config.allow_onion_relays,
@@ -45,13 +45,13 @@ pub(super) fn address_rules(setup: &OwnerSetup, config: &OutboxConfig) -> Addres
 }
 
 /// Selects the lists of one kind of these authors.
-pub(super) fn lists_of(authors: BTreeSet<PublicKey>, kind: u16) -> Filter {
+pub(crate) fn lists_of(authors: BTreeSet<PublicKey>, kind: u16) -> Filter {
     Filter { authors: Some(Vec::from_iter(authors)), kinds: Some(vec![kind]), ..Filter::default() }
 }
 
-impl OwnerService {
+impl Deliveries {
     /// The usable relays with this mark in a user's stored relay list, unless that is private.
-    pub(super) async fn relays_of(
+    pub(crate) async fn relays_of(
         &self,
         user: PublicKey,
         mark: &str,
@@ -60,13 +60,13 @@ impl OwnerService {
         Ok(list.map(|list| self.relays_in(&list, mark)).unwrap_or_default())
     }
 
-    pub(super) fn relays_in(&self, list: &Event, mark: &str) -> Vec<String> {
+    pub(crate) fn relays_in(&self, list: &Event, mark: &str) -> Vec<String> {
         let rules = self.address_rules.borrow();
         lists::relays_marked(list, mark, &rules).relays.iter().map(ToString::to_string).collect()
     }
 
     /// Stores the lists that [`Self::look_up`] finds, as local events. Returns for each relay whether it answered.
-    pub(super) async fn fetch(
+    pub(crate) async fn fetch(
         &self,
         owner: PublicKey,
         filter: &Filter,
@@ -76,7 +76,9 @@ impl OwnerService {
             let origin = Origin::Upstream { stream: SYNC_NAME.into(), url: url.into() };
             let mut submissions = Vec::new();
             for event in events {
-                submissions.push(self.submit(event, origin.clone(), Target::FETCHED));
+                let candidate =
+                    Candidate { event, origin: origin.clone(), target: Target::FETCHED };
+                submissions.push(self.setup.relays.ingest.submit(candidate));
             }
             let outcomes = join_all(submissions).await;
             answered.push(is_complete && outcomes.iter().all(|outcome| outcome.is_settled()));

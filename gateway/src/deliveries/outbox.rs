@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::try_join_all;
 
 use super::{
-    OwnerService,
+    Deliveries,
     dispatcher::Retry,
     messages::user_of,
     relay_lists::{discover_relays, lists_of},
@@ -40,7 +40,7 @@ pub(super) fn mentions(event: &Event) -> Vec<PublicKey> {
 }
 
 /// Why an owner's event must not be sent. A relay list that was fetched is public already.
-pub(super) fn barred(stored: &LocatedEvent) -> Option<&'static str> {
+pub(crate) fn barred(stored: &LocatedEvent) -> Option<&'static str> {
     let audience = match stored.placement.audience {
         Audience::Local(LocalReason::Fetched) if stored.event.kind == RELAY_LIST => {
             Audience::Public
@@ -50,9 +50,9 @@ pub(super) fn barred(stored: &LocatedEvent) -> Option<&'static str> {
     audience.barred_from(WayOut::Relay, &stored.event, unix_now())
 }
 
-impl OwnerService {
+impl Deliveries {
     /// Queues an event for `known_relays`, or if there are none, for those that the relay lists name.
-    pub(super) async fn queue_for_relays(
+    pub(crate) async fn queue_for_relays(
         &self,
         id: EventId,
         author: PublicKey,
@@ -82,7 +82,7 @@ impl OwnerService {
 
     /// The relays for an owner's request to vanish (NIP-62); none for other events. They must be read before
     /// the request is stored, because it deletes the relay list.
-    pub(super) async fn relays_to_vanish_from(
+    pub(crate) async fn relays_to_vanish_from(
         &self,
         request: &Event,
     ) -> Result<BTreeSet<String>, StoreError> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    OwnerService,
+    Deliveries,
     dispatcher::{Retry, Timing},
     outbox::barred,
     relay_lists::discover_relays,
@@ -24,7 +24,7 @@ use crate::{
 /// The stream as which plugins see these events. No `[[upstream]]` can have this name.
 const STREAM: &str = "@outbox";
 
-impl OwnerService {
+impl Deliveries {
     /// URLs from lists must not lead into the local network, unlike those of the configuration.
     pub(super) async fn visit(
         &self,

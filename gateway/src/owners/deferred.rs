@@ -151,7 +151,7 @@ impl OwnerService {
         self.cards_changed.notify_one();
         if uses_outbox {
             // The store logs why it fails.
-            let _ = self.queue_for_relays(id, author, BTreeSet::new()).await;
+            let _ = self.setup.deliveries.queue_for_relays(id, author, BTreeSet::new()).await;
         }
         ended
     }

@@ -15,7 +15,7 @@
 //!    [`Needs`](commands::Needs). For a ban that is the [`app::GatewayCore`]: store, plugins and pipeline.
 //! 4. Either way, [`AnyCommand::execute`](commands::AnyCommand::execute) runs the command on a
 //!    [`commands::Gateway`], which holds the started parts. The web [`page`] runs its commands in the same way.
-//! 5. [`Command::run`](commands::Command::run) passes the key to the [`relay::Moderator`], which saves the rule,
+//! 5. [`Command::run`](commands::Command::run) passes the key to the [`relay::RuleEditor`], which saves the rule,
 //!    deletes the key's events and writes a line in the audit file. Most other commands describe that line in
 //!    [`Command::audit`](commands::Command::audit).
 //! 6. The result returns as a [`commands::Reply`], with JSON or a [`commands::CommandError`]. The command line
@@ -49,7 +49,7 @@ pub use nostr_gateway_relay::{self as relay, subscriptions};
 pub use nostr_gateway_secrets as secrets;
 pub use nostr_gateway_store::{self as store, data_dir};
 pub use nostr_gateway_sys::{
-    allocator, ca_certs, clock, files, permissions, service_manager, tasks,
+    allocator, ca_certs, clock, filesystem, permissions, service_manager, tasks,
 };
 use nostr_gateway_sys::{plural, terminal, text_encoding};
 pub use nostr_gateway_upstream as upstream;

@@ -8,7 +8,7 @@ use nostr_gateway_protocol::TopicName;
 
 use crate::{
     config::FilesConfig,
-    rule::{Place, Rank, Reason, Verdict},
+    rule::{FileRetention, Place, Rank, Reason},
     wanted::{Obstacle, Wanted},
 };
 
@@ -22,7 +22,7 @@ pub fn cost(size: u64) -> u64 {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    pub verdict: Verdict,
+    pub verdict: FileRetention,
     /// `None` if the file is not on the disk.
     pub size: Option<u64>,
 }
@@ -81,7 +81,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    fn change(&mut self, verdict: &Verdict, change: impl Fn(&mut Total)) {
+    fn change(&mut self, verdict: &FileRetention, change: impl Fn(&mut Total)) {
         change(if verdict.rank.reason.is_own() { &mut self.own } else { &mut self.others });
         if verdict.is_from_guest {
             change(&mut self.of_guests);
@@ -99,7 +99,7 @@ pub struct Catalog {
     /// The files of other members on the disk, with their costs.
     evictable: BTreeMap<(Rank, FileHash), u64>,
     missing: BTreeSet<(Rank, FileHash)>,
-    /// By [`Verdict::valid_until`].
+    /// By [`FileRetention::valid_until`].
     deadlines: BTreeSet<(u64, FileHash)>,
     pub wanted: Wanted,
 }

@@ -12,7 +12,7 @@ use std::{
 
 use nostr_gateway_pipeline::traits::files::{FileHash, FileStore, TopicFile};
 use nostr_gateway_protocol::hex;
-use nostr_gateway_sys::{files, tasks};
+use nostr_gateway_sys::{filesystem, tasks};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::{
@@ -181,7 +181,7 @@ impl Disk {
         self.end_loan(&hash);
         self.blocking(move |folders| {
             fs::create_dir_all(&folders.damaged)?;
-            files::rename(path, folders.damaged_file(&hash))
+            filesystem::rename(path, folders.damaged_file(&hash))
         })
         .await
     }
@@ -241,7 +241,7 @@ impl Disk {
     pub async fn finish(path: PathBuf) -> io::Result<FileHash> {
         tasks::blocking(|| {
             let file = fs::File::options().read(true).write(true).open(path)?;
-            files::flush(&file)?;
+            filesystem::flush(&file)?;
             hash_of(&file)
         })
         .await?
@@ -251,9 +251,9 @@ impl Disk {
     pub async fn keep(&self, finished: PathBuf, hash: FileHash) -> io::Result<()> {
         self.end_loan(&hash);
         self.blocking(move |folders| {
-            files::rename(finished, folders.file(&hash))?;
-            files::flush_folder(&folders.files)?;
-            files::flush_name(&folders.files)?;
+            filesystem::rename(finished, folders.file(&hash))?;
+            filesystem::flush_folder(&folders.files)?;
+            filesystem::flush_name(&folders.files)?;
             remove_if_present(folders.loan(&hash))?;
             remove_if_present(folders.damaged_file(&hash))
         })
@@ -262,7 +262,7 @@ impl Disk {
 
     /// Makes a finished file readable until later loans replace it.
     pub async fn lend(&self, finished: PathBuf, hash: FileHash) -> io::Result<()> {
-        self.blocking(move |folders| files::rename(finished, folders.loan(&hash))).await?;
+        self.blocking(move |folders| filesystem::rename(finished, folders.loan(&hash))).await?;
         let ended = {
             let mut loans = self.loans.lock();
             loans.retain(|lent| *lent != hash);

@@ -50,7 +50,7 @@ pub struct Rank {
 
 /// What the rule says about a file that has a reason to be here.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct FileRetention {
     pub rank: Rank,
     /// Only guests have uploaded it.
     pub is_from_guest: bool,
@@ -91,7 +91,7 @@ pub struct Members {
 
 impl Rule {
     /// Returns `None` for a file that has no reason to be here.
-    pub fn apply(&self, facts: &FileFacts, now: u64) -> Option<Verdict> {
+    pub fn apply(&self, facts: &FileFacts, now: u64) -> Option<FileRetention> {
         let notes =
             Vec::from_iter(facts.notes.iter().filter(|note| note.state != NoteState::Ended));
         let is_in_topic = notes.iter().any(|note| entry(facts, &note.topic).is_some());
@@ -111,7 +111,7 @@ impl Rule {
         if notes.iter().any(|note| note.state == NoteState::Expected) {
             deadlines.push(now + EXPECTED_INTERVAL_S);
         }
-        Some(Verdict {
+        Some(FileRetention {
             rank: Rank { reason, time },
             is_from_guest: reason == Reason::Uploaded
                 && uploads.iter().all(|upload| upload.is_guest),

@@ -11,7 +11,7 @@
 //!    [`GossipIo`](net::gossip_io::GossipIo) sends the message over their connections.
 //! 4. At the neighbor, the [`TopicActor`](topics::actor::TopicActor) gets an
 //!    [`Unchecked`](net::gossip_io::Unchecked) message, and submits a full note to [`Ingest`]. The swarm forwards
-//!    the message only after its [`Verdict`](net::gossip_io::Verdict) accepts it.
+//!    the message only after its [`ValidationGuard`](net::gossip_io::ValidationGuard) accepts it.
 //! 5. An id goes to the [`AnnouncementFetcher`](fetch::AnnouncementFetcher) instead. Its
 //!    [`Schedule`](fetch::schedule::Schedule) selects a peer, and a [`Claim`](fetch::claims::Claim) keeps
 //!    reconciliations from fetching the same note.
@@ -76,7 +76,7 @@ use tokio::time::timeout;
 pub use directory::Directory;
 pub use discovery::method::{DiscoveryMethod, FoundBy, MethodStatus};
 pub use error::GossipError;
-pub use net::{connection_tracker::Path as PeerPath, log_filter::HideDroppedEndpoint};
+pub use net::{connection_tracker::Path as PeerPath, log_filter::DroppedEndpointFilter};
 pub use private::{
     Confirmation, MailReach, MailboxError, MailboxStatus, MemberList, MemberStatus, OpenInvite,
     PreviousTopics, PrivateStatus, Readers, TopicMailbox, after_restore, identity_of,

@@ -205,7 +205,7 @@ impl Gossip {
             ingest: start.ingest.clone(),
             reader: start.reader.clone(),
             metrics: start.metrics.clone(),
-            budgets: Arc::default(),
+            receive_limits: Arc::default(),
             tasks: tasks.clone(),
         };
         let (publisher, queues) = LogPublisher::new(

@@ -11,7 +11,7 @@ use std::{
 };
 
 use nostr_gateway_protocol::PublicKey;
-use nostr_gateway_sys::{clock::unix_now, files, tasks, terminal};
+use nostr_gateway_sys::{clock::unix_now, filesystem, tasks, terminal};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -93,7 +93,7 @@ impl Audit {
         let is_new = file.metadata()?.len() == 0;
         let mut last = *b"\n";
         if is_new {
-            files::give_to_owner_of(&self.data_dir, &path)?;
+            filesystem::give_to_owner_of(&self.data_dir, &path)?;
         } else {
             file.seek(SeekFrom::End(-1))?;
             file.read_exact(&mut last)?;
@@ -101,8 +101,8 @@ impl Audit {
         // A full disk may have cut the previous line.
         let start = if last == *b"\n" { "" } else { "\n" };
         file.write_all(format!("{start}{line}\n").as_bytes())?;
-        files::flush(&file)?;
-        if is_new { files::flush_name(&path) } else { Ok(()) }
+        filesystem::flush(&file)?;
+        if is_new { filesystem::flush_name(&path) } else { Ok(()) }
     }
 }
 

@@ -36,7 +36,7 @@
 //! | deferred | it is stored, and may be shared in some seconds | [`DeferredSharing`] |
 //! | hidden | it is stored and in its topics, but not shown to clients | [`event::hiding::Hide`] |
 //!
-//! Two released names say "held" for deferred: [`LocalReason::Held`] and the table `held_events`.
+//! Two released names say "held" for deferred: [`LocalReason::NewAuthor`] and the table `held_events`.
 //!
 //! The crates above this one do not use each other. So it also has the traits in which they meet, such as
 //! [`PeerStore`] and [`SecretStore`], and what all of them need: [`metrics`], [`settings`] and [`audit`].

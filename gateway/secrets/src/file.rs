@@ -8,7 +8,7 @@ use std::{
 
 use data_encoding::BASE64;
 use nostr_gateway_pipeline::{Secret, SecretLocation, traits::secrets::check_secret};
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::filesystem;
 use zeroize::Zeroizing;
 
 use super::{
@@ -137,8 +137,8 @@ impl SecretFile {
 /// Removes the gateway's own key, once no file needs it. Keeps it if it is the key that the operator has
 /// configured, even by another path: a container may have it mounted elsewhere.
 pub(super) fn drop_own_key(own: &Source, given: Option<&Source>) -> Result<(), SecretsError> {
-    let own_file = files::identity(own.path());
-    let is_given = given.is_some_and(|given| files::identity(given.path()) == own_file);
+    let own_file = filesystem::identity(own.path());
+    let is_given = given.is_some_and(|given| filesystem::identity(given.path()) == own_file);
     if is_given || !private_file::exists(own.path())? {
         return Ok(());
     }

@@ -36,7 +36,8 @@ struct Content {
 #[serde(rename_all = "lowercase")]
 pub(super) enum State {
     /// The keyring holds it.
-    Held,
+    #[serde(rename = "held")]
+    Stored,
     /// Being stored or removed: the keyring may hold it.
     Pending,
 }
@@ -96,9 +97,9 @@ impl Index {
     }
 
     /// Returns the first name that the keyring certainly holds.
-    pub fn first_held(&self) -> Option<String> {
+    pub fn first_stored(&self) -> Option<String> {
         let mut names = self.content.names.iter();
-        names.find(|(_, state)| **state == State::Held).map(|(name, _)| name.clone())
+        names.find(|(_, state)| **state == State::Stored).map(|(name, _)| name.clone())
     }
 
     /// Saves the state of a name; `None` removes the name.

@@ -51,7 +51,7 @@ impl Keyring {
         label: Option<String>,
     ) -> Result<Self, SecretsError> {
         let mut keyring = Self { credentials, index, label, preloaded: HashMap::new() };
-        match keyring.index.first_held() {
+        match keyring.index.first_stored() {
             // During a move, the index may list entries that are already removed.
             Some(name) if !keyring.index.is_moving() => drop(keyring.get(&name)?),
             _ => keyring.self_test()?,
@@ -153,7 +153,7 @@ impl Backend for Keyring {
                 ))),
             },
             (Err(Error::NoEntry), State::Pending) => Ok(None),
-            (Err(Error::NoEntry), State::Held) => Err(SecretsError::Lost {
+            (Err(Error::NoEntry), State::Stored) => Err(SecretsError::Lost {
                 name: name.to_owned(),
                 index: self.index.path().to_owned(),
             }),
@@ -170,7 +170,7 @@ impl Backend for Keyring {
         self.preloaded.remove(name);
         self.put(name, secret)?;
         if self.index.state(name) == Some(State::Pending) {
-            self.index.note(name, Some(State::Held))?;
+            self.index.note(name, Some(State::Stored))?;
         }
         Ok(())
     }

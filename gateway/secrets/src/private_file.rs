@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::filesystem;
 use zeroize::Zeroizing;
 
 use super::SecretsError;
@@ -58,7 +58,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), SecretsError> {
         file.write_all(bytes)?;
         Ok(file)
     };
-    files::replace(path, create).map_err(|source| SecretsError::Io {
+    filesystem::replace(path, create).map_err(|source| SecretsError::Io {
         path: path.to_owned(),
         action: "write",
         source,
@@ -67,7 +67,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<(), SecretsError> {
 
 /// Removes a file durably, and the link that leads to it. A missing file is not an error.
 pub(super) fn remove(path: &Path) -> Result<(), SecretsError> {
-    let real = files::real_path(path);
+    let real = filesystem::real_path(path);
     // The link goes first, because a start refuses a dangling one.
     remove_name(path)?;
     if real == path { Ok(()) } else { remove_name(&real) }
@@ -76,7 +76,7 @@ pub(super) fn remove(path: &Path) -> Result<(), SecretsError> {
 /// Like [`remove`], but keeps the file to which a link leads. For keys, which may open other files too.
 pub(super) fn remove_name(path: &Path) -> Result<(), SecretsError> {
     remove_if_exists(path)
-        .and_then(|()| files::flush_name(path))
+        .and_then(|()| filesystem::flush_name(path))
         .map_err(|source| SecretsError::Io { path: path.to_owned(), action: "remove", source })
 }
 

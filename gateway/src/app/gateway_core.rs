@@ -26,7 +26,7 @@ use crate::{
     },
     plugins::{self, ChainConfig, HostServices, Kv, PluginChain},
     protocol::{OwnUrls, limits::Limits},
-    relay::Moderator,
+    relay::RuleEditor,
     store::{Store, StoreSetup, refusals::RefusalLog},
     tasks::{self, Tasks},
     upstream::{
@@ -175,8 +175,8 @@ impl GatewayCore {
     }
 
     /// Creates the part that changes bans. `tasks` are those of the relay, if it runs.
-    pub fn moderator(&self, tasks: Option<Tasks>) -> Arc<Moderator> {
-        Arc::new(Moderator {
+    pub fn rule_editor(&self, tasks: Option<Tasks>) -> Arc<RuleEditor> {
+        Arc::new(RuleEditor {
             moderation: self.moderation.clone(),
             rights: self.rights.clone(),
             ingest: self.ingest.clone(),

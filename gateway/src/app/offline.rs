@@ -59,8 +59,9 @@ impl Offline {
         };
         let core = GatewayCore::start(config, &data_dir, own_urls, metrics, activity).await?;
         let rejoined = rejoin(&core).await;
-        let moderator = core.moderator(None);
-        let gateway = Arc::new(Gateway { secrets, ..Gateway::new(path, config, core, moderator) });
+        let rule_editor = core.rule_editor(None);
+        let gateway =
+            Arc::new(Gateway { secrets, ..Gateway::new(path, config, core, rule_editor) });
         let offline = Self { gateway, _data_dir: data_dir };
         if let Err(error) = rejoined {
             offline.stop().await;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, mpsc};
 
 use crate::{
-    files,
+    filesystem,
     protocol::is_global,
     relay::{self, MissingAddresses, PhonePort, PhoneSocket},
     tasks,
@@ -126,11 +126,11 @@ impl Phone {
         let marker = self.marker.clone();
         let saved = tasks::blocking(move || {
             if is_on {
-                return files::replace(&marker, |path| File::create(path));
+                return filesystem::replace(&marker, |path| File::create(path));
             }
             match fs::remove_file(&marker) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                removed => removed.and_then(|()| files::flush_name(&marker)),
+                removed => removed.and_then(|()| filesystem::flush_name(&marker)),
             }
         });
         saved.await?.with_context(|| format!("cannot change {}", self.marker.display()))

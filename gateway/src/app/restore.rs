@@ -179,10 +179,10 @@ fn prepare(
         has_configuration.then(|| replace::unused_name(path, configuration::FOLDER_PREFIX));
     if let Some(name) = &configuration {
         let failed = |error| RestoreError::Io { path: path.to_owned(), error };
-        crate::files::rename(unpacked.0.join(CONFIGURATION), unpacked.0.join(name))
+        crate::filesystem::rename(unpacked.0.join(CONFIGURATION), unpacked.0.join(name))
             .map_err(failed)?;
         if !new_identity {
-            crate::files::write(&unpacked.0.join(configuration::MARKER), name.as_bytes())
+            crate::filesystem::write(&unpacked.0.join(configuration::MARKER), name.as_bytes())
                 .map_err(failed)?;
         }
     }

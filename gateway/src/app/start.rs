@@ -31,7 +31,7 @@ use crate::{
     pipeline::{RotationPolicy, SecretStore, UpstreamStore, rights::RightsChange},
     problems::SecretsMonitor,
     protocol::{OwnUrls, limits::Limits},
-    relay::{self, Listener, Moderator},
+    relay::{self, Listener, RuleEditor},
     replicas::{self, Obedience},
     secrets,
     service_manager::{self, Handover},
@@ -196,7 +196,7 @@ struct Startup<'a> {
     secrets: Arc<dyn SecretStore>,
     own_urls: OwnUrls,
     local: GatewayCore,
-    moderator: Arc<Moderator>,
+    rule_editor: Arc<RuleEditor>,
     obedience: Arc<Obedience>,
     tunnel_warning: Arc<OnceLock<&'static str>>,
     /// Three groups of tasks, which the shutdown stops one after another.
@@ -223,10 +223,10 @@ impl<'a> Startup<'a> {
         let clients = Tasks::new();
         let upstreams = Tasks::new();
         let background = Tasks::new();
-        let moderator = local.moderator(Some(clients.clone()));
+        let rule_editor = local.rule_editor(Some(clients.clone()));
         let obedience = Arc::new(Obedience {
             store: local.store.clone(),
-            moderator: moderator.clone(),
+            rule_editor: rule_editor.clone(),
             settings: replicas::Settings::new(
                 config,
                 local.plugins.clone(),
@@ -242,7 +242,7 @@ impl<'a> Startup<'a> {
             secrets,
             own_urls,
             local,
-            moderator,
+            rule_editor,
             tunnel_warning: Arc::default(),
             clients,
             upstreams,
@@ -483,7 +483,7 @@ impl<'a> Startup<'a> {
             self.data_dir.to_owned(),
             self.config,
             self.local.clone(),
-            self.moderator.clone(),
+            self.rule_editor.clone(),
         );
         Arc::new(Gateway { secrets: Some(self.secrets.clone()), running: Some(running), ..gateway })
     }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     config::{self, Flags, Loaded, SetBy, Sources},
-    files::identity,
+    filesystem::identity,
     service_manager,
     upstream::relays::proxy_environment,
 };
@@ -189,7 +189,7 @@ fn enable(entry: &Entry, text: &str) -> io::Result<()> {
     for path in [Some(&entry.file), entry.link.as_ref(), entry.log.as_ref()].into_iter().flatten() {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
     }
-    crate::files::write(&entry.file, text.as_bytes())?;
+    crate::filesystem::write(&entry.file, text.as_bytes())?;
     #[cfg(unix)]
     if let Some(link) = &entry.link {
         remove(link)?;

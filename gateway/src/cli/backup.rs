@@ -199,7 +199,7 @@ async fn wait_for_restart(session: &Session) -> bool {
         if answers && !replace::is_in_progress(data_dir) {
             return true;
         }
-        if answers || session::is_held(data_dir) {
+        if answers || session::is_locked(data_dir) {
             seen = Instant::now();
         }
     }

@@ -64,7 +64,7 @@ fn check_new_topics(before: &Config, typed: &Value, data_dir: &Path) -> Outcome 
 }
 
 fn database_of(data_dir: &Path) -> Database {
-    if session::is_held(data_dir) || !system::is_foreign_to_root(data_dir) {
+    if session::is_locked(data_dir) || !system::is_foreign_to_root(data_dir) {
         Database::Readable
     } else {
         Database::Foreign

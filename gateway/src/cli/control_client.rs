@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_util::io::StreamReader;
 
-use super::{Failure, Outcome, session::is_held};
+use super::{Failure, Outcome, session::is_locked};
 use crate::{
     admin::{http::LINES, socket},
     commands::Line,
@@ -40,7 +40,7 @@ pub(super) async fn exchange(
     let path = || data_dir.to_owned();
     let stream = socket::connect(data_dir).await.map_err(|error| match error.kind() {
         // A gateway that was killed leaves its socket behind.
-        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused if is_held(data_dir) => {
+        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused if is_locked(data_dir) => {
             Failure::NotListening(path())
         }
         io::ErrorKind::NotFound

@@ -21,7 +21,7 @@ use crate::{
         format::size,
         preview::Preview,
     },
-    config, files,
+    config, filesystem,
     plural::pluralize,
     secrets,
     store::database::sqlite,
@@ -76,7 +76,7 @@ fn check_replaced(file: &Path, output: Output, global: &GlobalArgs) -> Outcome {
     let mut own = secrets::watched_files(&config::one(&sources, "secrets"), &data_dir);
     own.extend([data_dir.join("grants.toml"), data_dir.join(audit::FILE_NAME)]);
     own.extend(sources.path());
-    if own.iter().any(|own| files::identity(own) == files::identity(file)) {
+    if own.iter().any(|own| filesystem::identity(own) == filesystem::identity(file)) {
         return refuse("a file that this gateway needs");
     }
 

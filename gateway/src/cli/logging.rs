@@ -75,7 +75,7 @@ pub(super) fn init(format: LogFormat) -> Result<(), LoggingError> {
         .with(json::JsonLayer)
         .with(filter)
         .with(filter_fn(has_no_content));
-    logger.with(crate::gossip::HideDroppedEndpoint).try_init().map_err(|_| LoggingError::Twice)
+    logger.with(crate::gossip::DroppedEndpointFilter).try_init().map_err(|_| LoggingError::Twice)
 }
 
 /// Prints an error that keeps `run` from setting up logging.
@@ -144,7 +144,7 @@ fn init_with(filter: EnvFilter) -> Result<(), LoggingError> {
         .with(text_layer())
         .with(filter)
         .with(filter_fn(has_no_content))
-        .with(crate::gossip::HideDroppedEndpoint)
+        .with(crate::gossip::DroppedEndpointFilter)
         .try_init()
         .map_err(|_| LoggingError::Twice)
 }

@@ -51,7 +51,7 @@ pub(super) fn run(args: &RetentionArgs, global: &GlobalArgs) -> Outcome {
 }
 
 /// Expiry, a rule or the size limit, with what it would remove.
-struct Cause<'a> {
+struct RemovalGroup<'a> {
     /// As in the metric of removed events.
     label: &'static str,
     /// As in errors of the configuration.
@@ -61,14 +61,14 @@ struct Cause<'a> {
     kinds: &'a KindSummaries,
 }
 
-impl Cause<'_> {
+impl RemovalGroup<'_> {
     fn is_estimate(&self) -> bool {
         self.label == "size"
     }
 }
 
-fn causes<'a>(config: &'a Config, forecast: &'a RetentionForecast) -> Vec<Cause<'a>> {
-    let expired = Cause {
+fn causes<'a>(config: &'a Config, forecast: &'a RetentionForecast) -> Vec<RemovalGroup<'a>> {
+    let expired = RemovalGroup {
         label: "expired",
         name: "expiration".to_owned(),
         limits: "NIP-40".to_owned(),
@@ -76,14 +76,14 @@ fn causes<'a>(config: &'a Config, forecast: &'a RetentionForecast) -> Vec<Cause<
         kinds: &forecast.expired,
     };
     let rules = config.retention.iter().zip(&forecast.rules).enumerate();
-    let rules = rules.map(|(index, (rule, kinds))| Cause {
+    let rules = rules.map(|(index, (rule, kinds))| RemovalGroup {
         label: "rule",
         name: format!("retention[{index}]"),
         limits: limits_of(rule),
         rule: Some(rule),
         kinds,
     });
-    let size = forecast.size.as_ref().map(|kinds| Cause {
+    let size = forecast.size.as_ref().map(|kinds| RemovalGroup {
         label: "size",
         name: "storage.max_bytes".to_owned(),
         limits: format::size(config.storage.max_bytes),
@@ -93,12 +93,12 @@ fn causes<'a>(config: &'a Config, forecast: &'a RetentionForecast) -> Vec<Cause<
     std::iter::once(expired).chain(rules).chain(size).collect()
 }
 
-fn total(causes: &[Cause<'_>]) -> EventSummary {
+fn total(causes: &[RemovalGroup<'_>]) -> EventSummary {
     EventSummary::sum(causes.iter().flat_map(|cause| cause.kinds.values()))
 }
 
-fn to_json(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Value {
-    let cause = |cause: &Cause<'_>| {
+fn to_json(forecast: &RetentionForecast, causes: &[RemovalGroup<'_>], now: u64) -> Value {
+    let cause = |cause: &RemovalGroup<'_>| {
         json!({
             "cause": cause.label,
             "name": cause.name,
@@ -117,7 +117,7 @@ fn to_json(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> Valu
     })
 }
 
-fn to_text(forecast: &RetentionForecast, causes: &[Cause<'_>], now: u64) -> String {
+fn to_text(forecast: &RetentionForecast, causes: &[RemovalGroup<'_>], now: u64) -> String {
     let mut text = String::new();
     for cause in causes {
         let EventSummary { events, bytes, .. } = EventSummary::sum(cause.kinds.values());

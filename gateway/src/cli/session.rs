@@ -83,7 +83,7 @@ impl Session {
         }
         let mut has_notified = false;
         while self.started_at.elapsed() < BUSY_TIMEOUT {
-            if !is_held(&self.data_dir) || self.runtime().block_on(self.is_answering()) {
+            if !is_locked(&self.data_dir) || self.runtime().block_on(self.is_answering()) {
                 return true;
             }
             if !has_notified && self.started_at.elapsed() >= BUSY_NOTICE_DELAY {
@@ -328,7 +328,7 @@ pub(super) fn lock(data_dir: &Path) -> Outcome<DataDir> {
 }
 
 /// Whether the directory is locked, even if no control socket answers.
-pub(super) fn is_held(data_dir: &Path) -> bool {
+pub(super) fn is_locked(data_dir: &Path) -> bool {
     let lock = File::options().write(true).open(data_dir.join("lock"));
     lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
 }

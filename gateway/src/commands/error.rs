@@ -10,7 +10,7 @@ use crate::{
         rights::{RightsError, moderation::ChangeError},
     },
     protocol::private::mailbox::ConsentError,
-    relay::ModeratorError,
+    relay::RuleChangeError,
     upstream::StreamError,
 };
 
@@ -93,20 +93,20 @@ impl From<RightsError> for CommandError {
     }
 }
 
-impl From<ModeratorError> for CommandError {
-    fn from(error: ModeratorError) -> Self {
+impl From<RuleChangeError> for CommandError {
+    fn from(error: RuleChangeError) -> Self {
         match error {
-            ModeratorError::NoAllowList | ModeratorError::Change(ChangeError::Malformed(..)) => {
+            RuleChangeError::NoAllowList | RuleChangeError::Change(ChangeError::Malformed(..)) => {
                 Self::invalid(error)
             }
-            ModeratorError::Rights(error) => error.into(),
-            ModeratorError::NotApproved(_) | ModeratorError::Change(ChangeError::Full) => {
+            RuleChangeError::Rights(error) => error.into(),
+            RuleChangeError::NotApproved(_) | RuleChangeError::Change(ChangeError::Full) => {
                 Self::refused(error)
             }
-            ModeratorError::Change(ChangeError::Store(_))
-            | ModeratorError::NotRemoved(_)
-            | ModeratorError::NotShared(_)
-            | ModeratorError::Store(_) => Self::failed(error),
+            RuleChangeError::Change(ChangeError::Store(_))
+            | RuleChangeError::NotRemoved(_)
+            | RuleChangeError::NotShared(_)
+            | RuleChangeError::Store(_) => Self::failed(error),
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     pipeline::{PrivateTopics, SecretStore, rights::Snapshot},
     problems::{Problems, SecretsMonitor},
     protocol::{PublicKey, TopicName},
-    relay::Moderator,
+    relay::RuleEditor,
     store::{Store, refusals::RefusalLog},
     upstream::{SavedStreams, StreamError, Streams, UpstreamConfig},
     ways::Ways,
@@ -36,7 +36,7 @@ pub struct Gateway {
     pub files_config: nostr_gateway_files::config::FilesConfig,
     /// Without the pipeline, only those of the configuration.
     pub private: PrivateTopics,
-    pub pipeline: Option<(GatewayCore, Arc<Moderator>)>,
+    pub pipeline: Option<(GatewayCore, Arc<RuleEditor>)>,
     pub secrets: Option<Arc<dyn SecretStore>>,
     pub running: Option<Running>,
 }
@@ -79,10 +79,10 @@ impl Gateway {
         data_dir: PathBuf,
         config: &Config,
         core: GatewayCore,
-        moderator: Arc<Moderator>,
+        rule_editor: Arc<RuleEditor>,
     ) -> Self {
         let GatewayCore { store, refusals, audit, private, .. } = core.clone();
-        let pipeline = Some((core, moderator));
+        let pipeline = Some((core, rule_editor));
         Self {
             data_dir,
             store,
@@ -110,7 +110,7 @@ impl Gateway {
         Ok(&self.store.saved_owners().await? | &self.rights().owners())
     }
 
-    pub(super) fn moderator(&self) -> Result<&Moderator, CommandError> {
+    pub(super) fn rule_editor(&self) -> Result<&RuleEditor, CommandError> {
         Ok(&present(&self.pipeline)?.1)
     }
 

@@ -155,16 +155,16 @@ impl Command for Ban {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let moderator = gateway.moderator()?;
+        let rule_editor = gateway.rule_editor()?;
         let (_, reason) = self.0.check()?;
         let target = self.target(gateway).await?;
         if gateway.gossip().is_ok_and(|gossip| target == RuleTarget::Peer(gossip.endpoint_id())) {
             return Err(CommandError::refused("that is this gateway's own endpoint id"));
         }
 
-        let was_banned = target.is_banned(&moderator.moderation);
-        let was_allowed = target.is_allowed(&moderator.moderation);
-        let effects = moderator.ban(gateway.actor, target, reason).await?;
+        let was_banned = target.is_banned(&rule_editor.moderation);
+        let was_allowed = target.is_allowed(&rule_editor.moderation);
+        let effects = rule_editor.ban(gateway.actor, target, reason).await?;
         let disconnected = match (target, gateway.gossip()) {
             (RuleTarget::Peer(peer), Ok(gossip)) => gossip.disconnect(peer),
             _ => effects.disconnected,
@@ -177,7 +177,7 @@ impl Command for Ban {
         })
     }
 
-    /// The moderator records all changes of rules, also those by NIP-86.
+    /// The rule editor records all changes of rules, also those by NIP-86.
     fn audit(&self, _: Option<&Changed>) -> Audited {
         None
     }
@@ -223,7 +223,7 @@ impl Command for Unban {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (moderator, (mut target, _)) = (gateway.moderator()?, self.0.check()?);
+        let (rule_editor, (mut target, _)) = (gateway.rule_editor()?, self.0.check()?);
         if let Some(digits) = self.0.key_or_peer {
             target = key_or_peer::to_unban(gateway, digits).await?;
         }
@@ -231,11 +231,11 @@ impl Command for Unban {
             (RuleTarget::Peer(peer), Ok(gossip)) => gossip.end_drop(peer),
             _ => false,
         };
-        let is_banned = target.is_banned(&moderator.moderation);
+        let is_banned = target.is_banned(&rule_editor.moderation);
 
         // Another replica may have a ban that this one lacks.
         if is_banned || gateway.store.is_replica() {
-            moderator.unban(gateway.actor, target).await?;
+            rule_editor.unban(gateway.actor, target).await?;
         }
 
         // A restore may have ended the ban, and still keeps its events from relays.
@@ -273,11 +273,11 @@ impl Command for Allow {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (moderator, (target, reason)) = (gateway.moderator()?, self.0.check()?);
-        let was_banned = target.is_banned(&moderator.moderation);
-        let was_allowed = target.is_allowed(&moderator.moderation);
+        let (rule_editor, (target, reason)) = (gateway.rule_editor()?, self.0.check()?);
+        let was_banned = target.is_banned(&rule_editor.moderation);
+        let was_allowed = target.is_allowed(&rule_editor.moderation);
 
-        moderator.allow(gateway.actor, target, reason).await?;
+        rule_editor.allow(gateway.actor, target, reason).await?;
         Ok(Changed { was_banned: Some(was_banned), ..Changed::new(gateway, target, was_allowed) })
     }
 
@@ -312,12 +312,12 @@ impl Command for Unallow {
     type Reply = Changed;
 
     async fn run(&self, gateway: &Context) -> Result<Changed, CommandError> {
-        let (moderator, (target, _)) = (gateway.moderator()?, self.0.check()?);
-        let is_allowed = target.is_allowed(&moderator.moderation);
-        // The moderator has the error for addresses and peers.
+        let (rule_editor, (target, _)) = (gateway.rule_editor()?, self.0.check()?);
+        let is_allowed = target.is_allowed(&rule_editor.moderation);
+        // The rule editor has the error for addresses and peers.
         let has_no_list = matches!(target, RuleTarget::Address(_) | RuleTarget::Peer(_));
         if is_allowed || has_no_list || gateway.store.is_replica() {
-            moderator.unallow(gateway.actor, target).await?;
+            rule_editor.unallow(gateway.actor, target).await?;
         }
         Ok(Changed::new(gateway, target, !is_allowed))
     }

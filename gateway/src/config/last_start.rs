@@ -15,7 +15,7 @@ use super::{
     layers::{CONFIG_VARIABLE, DATA_DIR_VARIABLE, PREFIX, is_foreign},
     toml_file::TomlFile,
 };
-use crate::{files, permissions::Trust, plugins::package::manifest::read_bounded};
+use crate::{filesystem, permissions::Trust, plugins::package::manifest::read_bounded};
 
 const RECORD: &str = "last-start.json";
 const MAX_RECORD_BYTES: u64 = 1 << 20;
@@ -49,7 +49,7 @@ pub(crate) fn topics_of_starts(data_dir: &Path) -> BTreeSet<String> {
 /// The paths need not exist.
 pub fn is_same_file(one: &Path, other: &Path) -> bool {
     absolute(one).ok() == absolute(other).ok()
-        || files::identity(one).is_some_and(|one| Some(one) == files::identity(other))
+        || filesystem::identity(one).is_some_and(|one| Some(one) == filesystem::identity(other))
 }
 
 impl Sources {
@@ -71,7 +71,7 @@ impl Sources {
 
     fn save_start(&self, start: &LastStart, data_dir: &Path) -> anyhow::Result<()> {
         if LastStart::read(data_dir).as_ref() != Some(start) {
-            files::write(&data_dir.join(RECORD), &serde_json::to_vec(start)?)?;
+            filesystem::write(&data_dir.join(RECORD), &serde_json::to_vec(start)?)?;
         }
         if self.standard_data_dir.as_ref().is_some_and(|standard| is_same_file(standard, data_dir))
         {
@@ -160,7 +160,7 @@ impl Sources {
     }
 
     fn open_list(&self) -> Option<TomlFile> {
-        let file = files::real_path(&self.lasting_path()?);
+        let file = filesystem::real_path(&self.lasting_path()?);
         let list = file.with_file_name(format!(".{}.gateways", file.file_name()?.display()));
 
         // In a shared folder, a link could lead to any file.

@@ -40,7 +40,7 @@ impl Deliveries {
         // Inboxes often demand authentication with any key, and then judge an event by its author.
         let relay = services.relays.get(url);
         options.has_throwaway_key = purpose != Purpose::Lookup && relay.demands_auth();
-        let access = Access { is_guest: true, ..Access::new(options) };
+        let access = Access { is_secondary: true, ..Access::new(options) };
         relay.connect(&access, purpose, &self.setup.tasks).await
     }
 

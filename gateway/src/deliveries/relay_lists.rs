@@ -39,7 +39,7 @@ pub(super) fn discover_relays(config: &OutboxConfig) -> BTreeSet<String> {
 pub(super) fn address_rules(setup: &DeliverySetup, config: &OutboxConfig) -> AddressRules {
     AddressRules {
         private: config.allow_private_relays,
-        hidden: config.allow_onion_relays,
+        onion: config.allow_onion_relays,
         own: setup.own_urls.clone(),
     }
 }

@@ -60,7 +60,7 @@ impl OwnerService {
         let Some(stored) = self.setup.store.locate(answer.id).await? else { return Ok(None) };
         let will_be_shared = matches!(
             answer.sharing.then,
-            Audience::Public | Audience::Private | Audience::Local(LocalReason::Held)
+            Audience::Public | Audience::Private | Audience::Local(LocalReason::NewAuthor)
         );
         // `share` or a member's copy may have placed it.
         if !will_be_shared || !matches!(stored.placement.audience, Audience::Local(_)) {

@@ -29,7 +29,7 @@ pub(super) const EPHEMERAL_WAIT: Duration = Duration::from_millis(500);
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
 fn time_left(deferred: &DeferredEvent, downtimes: &Downtimes) -> Duration {
-    let is_new_author = deferred.sharing.then == Audience::Local(LocalReason::Held);
+    let is_new_author = deferred.sharing.then == Audience::Local(LocalReason::NewAuthor);
     let wait = if is_new_author { NEW_AUTHOR_WAIT } else { PRIVATE_COPY_WAIT };
     let off = Duration::from_secs(downtimes.off_since(deferred.since));
     wait.saturating_sub(deferred.age.saturating_sub(off))
@@ -113,7 +113,9 @@ impl OwnerService {
         let ended = Ok((id, LocalReason::CachingClient));
         let is_cache = || self.clients.lock().knows(ClientFact::Caches(client), unix_now());
         let local = match then {
-            Audience::Local(LocalReason::Held) => is_cache().then_some(LocalReason::CachingClient),
+            Audience::Local(LocalReason::NewAuthor) => {
+                is_cache().then_some(LocalReason::CachingClient)
+            }
             Audience::Local(reason) => Some(reason),
             _ => None,
         };

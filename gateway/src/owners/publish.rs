@@ -100,7 +100,7 @@ impl OwnerService {
             && origin.viewer().is_some_and(|viewer| self.uses_private(viewer, app, now));
         let awaits_history = is_shareable
             && !evidence.is_ephemeral
-            && local.is_none_or(|why| why == LocalReason::Held)
+            && local.is_none_or(|why| why == LocalReason::NewAuthor)
             && routing.private.is_catching_up()
             && Box::pin(self.names_unknown(&event)).await;
         if waits && evidence.is_ephemeral {
@@ -235,7 +235,7 @@ impl OwnerService {
         waits: bool,
     ) {
         let has_work = match local {
-            Some(LocalReason::Held) => true,
+            Some(LocalReason::NewAuthor) => true,
             _ if evidence.is_known_author => {
                 self.learn(ClientFact::Author(app.id, author));
                 false

@@ -35,6 +35,6 @@ pub fn decide(from: SharedAuthors, app: ClientApp, event: Evidence) -> Option<Lo
         _ if event.client_caches => Some(LocalReason::CachingClient),
         // It would be worthless after a delay.
         _ if event.is_ephemeral => None,
-        SharedAuthors::Clients => Some(LocalReason::Held),
+        SharedAuthors::Clients => Some(LocalReason::NewAuthor),
     }
 }

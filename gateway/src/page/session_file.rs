@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use crate::{data_dir::replace::SESSIONS, files, protocol::hex};
+use crate::{data_dir::replace::SESSIONS, filesystem, protocol::hex};
 
 pub(super) struct SavedSession {
     pub hash: [u8; 32],
@@ -46,7 +46,7 @@ impl SessionFile {
     /// Only if the former ones are still there.
     pub fn write(&self, sessions: &[SavedSession]) -> io::Result<()> {
         let text = String::from_iter(sessions.iter().map(SavedSession::line));
-        let written = files::replace(&self.0, |draft| {
+        let written = filesystem::replace(&self.0, |draft| {
             let mut file = File::create(draft)?;
             file.write_all(text.as_bytes())?;
             Ok(file)
@@ -57,7 +57,7 @@ impl SessionFile {
         tracing::warn!("the next start signs all browsers out: {}: {error}", self.0.display());
         match fs::remove_file(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| files::flush_name(&self.0)),
+            removed => removed.and_then(|()| filesystem::flush_name(&self.0)),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    files,
+    filesystem,
     pipeline::problems::{Problem, ProblemCode, Severity},
     tasks,
 };
@@ -60,7 +60,7 @@ impl ProblemFile {
             let mut file = File::create(draft)?;
             file.write_all(&bytes).map(|()| file)
         };
-        match tasks::blocking(move || files::replace(&path, create)).await.flatten() {
+        match tasks::blocking(move || filesystem::replace(&path, create)).await.flatten() {
             Ok(()) => self.content = problems,
             Err(error) => tracing::debug!(%error, "cannot save the list of problems"),
         }

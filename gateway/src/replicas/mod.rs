@@ -17,7 +17,7 @@ use crate::{
         replicas::{DecisionList, DecisionPage, OperatorDecision, ReplicaRules, SharedSettings},
     },
     plural::pluralize,
-    relay::Moderator,
+    relay::RuleEditor,
     store::Store,
     tasks,
 };
@@ -25,7 +25,7 @@ use crate::{
 /// Applies the decisions of other replicas.
 pub struct Obedience {
     pub store: Arc<Store>,
-    pub moderator: Arc<Moderator>,
+    pub rule_editor: Arc<RuleEditor>,
     pub settings: Settings,
 }
 
@@ -48,7 +48,7 @@ impl Obedience {
                 continue;
             }
             for decision in run {
-                self.moderator.obey(peer, decision.clone()).await?;
+                self.rule_editor.obey(peer, decision.clone()).await?;
             }
         }
         self.store.set_decision_cursor(peer, page.end).await
@@ -59,7 +59,7 @@ impl Obedience {
         peer: PeerId,
         decisions: Vec<OperatorDecision>,
     ) -> Result<(), StoreError> {
-        let (store, audit) = (self.store.clone(), self.moderator.audit.clone());
+        let (store, audit) = (self.store.clone(), self.rule_editor.audit.clone());
         let obeying = tasks::blocking(move || {
             let applied = store.obey_about_events(decisions)?;
             record(&audit, Actor::Replica(peer), &applied);

@@ -164,7 +164,7 @@ impl Ways {
         let audience = placement.audience;
         let remark = Remark::of(&stored.event, placement, &self.routing.private, unix_now());
         // The end of its deferral would not share it.
-        let has_no_way_out = audience == Audience::Local(LocalReason::Held)
+        let has_no_way_out = audience == Audience::Local(LocalReason::NewAuthor)
             && !self.streams.sends_events()
             && self
                 .store

@@ -13,7 +13,7 @@ use nostr_gateway_sys::plural::pluralize;
 use crate::{
     Store,
     waiting::{Downtimes, Wait, review_queue::QueueUse},
-    write::{outage::Cause, wal_sync::NEEDS_RESTART},
+    write::{outage::OutageKind, wal_sync::NEEDS_RESTART},
 };
 
 const MAX_REVIEW_WAIT_S: u64 = 86_400;
@@ -44,11 +44,11 @@ impl ProblemSource for Store {
             return Some(problem.remedy("check the disk, restart the gateway, and run", "doctor"));
         }
         Some(match self.failing.cause()? {
-            Cause::DiskFull => needs_space(
+            OutageKind::DiskFull => needs_space(
                 ProblemCode::DiskFull,
                 "the disk is full: events cannot be stored until there is room",
             ),
-            Cause::Failure => store_failing("the last commit failed: events cannot be stored"),
+            OutageKind::Failure => store_failing("the last commit failed: events cannot be stored"),
         })
     }
 

@@ -18,8 +18,8 @@ use crate::{
     RelayClientOptions, Relays,
     follow::{AddressRefusal, AddressRules},
     relays::{
-        AUTH_DISABLED, Access, Answer, Cause, Connection, Delay, Priority, Purpose,
-        RelayClientError, Reply, SendResult, Subscription,
+        AUTH_DISABLED, Access, Answer, Connection, Delay, Priority, Purpose, RelayClientError,
+        Reply, RequestFailure, SendResult, Subscription,
     },
 };
 
@@ -74,7 +74,7 @@ fn refused(text: &str) -> RelayError {
 fn refused_address(refusal: AddressRefusal) -> RelayError {
     let setting = match refusal {
         AddressRefusal::Private | AddressRefusal::Port => " (outbox.allow_private_relays)",
-        AddressRefusal::Hidden => " (outbox.allow_onion_relays)",
+        AddressRefusal::Onion => " (outbox.allow_onion_relays)",
         _ => "",
     };
     RelayError::Unreachable(format!("not contacted: {}{setting}", refusal.label()))
@@ -108,7 +108,7 @@ impl MailConnection for Connection {
                             && remove_found(&mut filter, &events) => {}
                     Answer::Complete { .. } => return Ok(events),
                     // A letter may be longer than the relay's read budget.
-                    Answer::Partial(Cause::Cut) if remove_found(&mut filter, &events) => {}
+                    Answer::Partial(RequestFailure::Cut) if remove_found(&mut filter, &events) => {}
                     Answer::Partial(cause) | Answer::Refused(cause) => {
                         return Err(refused(&cause.to_string()));
                     }

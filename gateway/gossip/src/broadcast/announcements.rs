@@ -14,17 +14,17 @@ use nostr_gateway_protocol::{EventId, TopicName};
 use tokio::{sync::watch, time::Instant};
 
 /// Longer than the first attempts of a fetch. Later, a reconciliation brings the events to the neighbors.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const PAGE: usize = 500;
 
-pub struct HeldAnnouncements<V> {
+pub struct PendingAnnouncements<V> {
     reader: Arc<dyn EventReader>,
     topic: TopicName,
     head: watch::Receiver<Seq>,
     /// The log has been read up to here.
     cursor: Seq,
     /// Oldest first.
-    held: VecDeque<Held<V>>,
+    pending: VecDeque<PendingAnnouncement<V>>,
     /// Kept here, because a busy topic cancels [`Self::stored`] more often than a read takes.
     reading: Option<BoxFuture<'static, Result<Read, StoreError>>>,
 }
@@ -32,38 +32,50 @@ pub struct HeldAnnouncements<V> {
 /// Stored ids, and how far the log has been read for them.
 type Read = (HashSet<EventId>, Seq);
 
-struct Held<V> {
+struct PendingAnnouncement<V> {
     ids: Vec<EventId>,
-    verdict: V,
+    validation: V,
     until: Instant,
     /// Whether the events that were stored before it have been looked up.
     is_looked_up: bool,
 }
 
-impl<V> HeldAnnouncements<V> {
+impl<V> PendingAnnouncements<V> {
     pub fn new(reader: Arc<dyn EventReader>, topic: TopicName) -> Self {
-        Self { head: reader.head(), reader, topic, cursor: 0, held: VecDeque::new(), reading: None }
+        Self {
+            head: reader.head(),
+            reader,
+            topic,
+            cursor: 0,
+            pending: VecDeque::new(),
+            reading: None,
+        }
     }
 
-    pub fn add(&mut self, ids: Vec<EventId>, verdict: V, now: Instant) {
-        if self.held.is_empty() {
+    pub fn add(&mut self, ids: Vec<EventId>, validation: V, now: Instant) {
+        if self.pending.is_empty() {
             self.cursor = *self.head.borrow();
         }
-        self.held.push_back(Held { ids, verdict, until: now + HOLD_TIMEOUT, is_looked_up: false });
+        self.pending.push_back(PendingAnnouncement {
+            ids,
+            validation,
+            until: now + FETCH_TIMEOUT,
+            is_looked_up: false,
+        });
     }
 
     pub fn next_expiry(&self) -> Option<Instant> {
-        self.held.front().map(|oldest| oldest.until)
+        self.pending.front().map(|oldest| oldest.until)
     }
 
     pub fn expire(&mut self, now: Instant) {
-        self.held.retain(|held| now < held.until);
+        self.pending.retain(|pending| now < pending.until);
     }
 
-    /// Waits until announcements have a stored event, and returns their verdicts. Cancel safe.
+    /// Waits until announcements have a stored event, and returns their validations. Cancel safe.
     pub async fn stored(&mut self) -> Vec<V> {
         loop {
-            if self.held.is_empty() {
+            if self.pending.is_empty() {
                 return pending().await;
             }
             let reading = match &mut self.reading {
@@ -75,18 +87,19 @@ impl<V> HeldAnnouncements<V> {
             };
             let (stored, cursor) = reading.await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot look up announced events");
-                self.held.clear();
+                self.pending.clear();
                 Read::default()
             });
             (self.reading, self.cursor) = (None, self.cursor.max(cursor));
             if stored.is_empty() {
                 continue;
             }
-            let is_done = |held: &Held<V>| held.ids.iter().any(|id| stored.contains(id));
-            let (done, rest): (VecDeque<_>, _) = self.held.drain(..).partition(is_done);
-            self.held = rest;
+            let is_done =
+                |pending: &PendingAnnouncement<V>| pending.ids.iter().any(|id| stored.contains(id));
+            let (done, rest): (VecDeque<_>, _) = self.pending.drain(..).partition(is_done);
+            self.pending = rest;
             if !done.is_empty() {
-                return done.into_iter().map(|held| held.verdict).collect();
+                return done.into_iter().map(|pending| pending.validation).collect();
             }
         }
     }
@@ -94,7 +107,7 @@ impl<V> HeldAnnouncements<V> {
     /// Some events of the topic: those of a new announcement, or the next ones in the log.
     async fn next_read(&mut self) -> BoxFuture<'static, Result<Read, StoreError>> {
         let (reader, topic, cursor) = (self.reader.clone(), self.topic.clone(), self.cursor);
-        if let Some(new) = self.held.iter_mut().find(|held| !held.is_looked_up) {
+        if let Some(new) = self.pending.iter_mut().find(|pending| !pending.is_looked_up) {
             new.is_looked_up = true;
             let ids = new.ids.clone();
             return async move {

@@ -15,17 +15,17 @@ const MAX_FIRST_PARTS: usize = 8;
 
 pub struct Assembly<V> {
     /// Each part names the hash of the next, so a forged part cannot take the place of a real one.
-    parts: HashMap<Hash, Held<V>>,
+    parts: HashMap<Hash, PendingPart<V>>,
     /// By the hash of the whole.
     first_parts: HashMap<Hash, Vec<Hash>>,
     /// Oldest first, with the hashes of the part and of the whole.
     expiries: VecDeque<(Instant, Hash, Hash)>,
 }
 
-struct Held<V> {
+struct PendingPart<V> {
     next: Option<Hash>,
     text: Vec<u8>,
-    verdict: V,
+    validation: V,
 }
 
 impl<V> Default for Assembly<V> {
@@ -35,9 +35,17 @@ impl<V> Default for Assembly<V> {
 }
 
 impl<V> Assembly<V> {
-    /// Returns the JSON of the event that this part completes, and the verdicts of all its parts.
-    pub fn add(&mut self, part: Part<'_>, verdict: V, now: Instant) -> Option<(Vec<u8>, Vec<V>)> {
-        self.parts.insert(part.hash, Held { next: part.next, text: part.text.to_vec(), verdict });
+    /// Returns the JSON of the event that this part completes, and the validations of all its parts.
+    pub fn add(
+        &mut self,
+        part: Part<'_>,
+        validation: V,
+        now: Instant,
+    ) -> Option<(Vec<u8>, Vec<V>)> {
+        self.parts.insert(
+            part.hash,
+            PendingPart { next: part.next, text: part.text.to_vec(), validation },
+        );
         self.expiries.push_back((now + PART_TIMEOUT, part.hash, part.whole));
         let firsts = self.first_parts.entry(part.whole).or_default();
         firsts.extend((part.is_first && firsts.len() < MAX_FIRST_PARTS).then_some(part.hash));
@@ -47,7 +55,7 @@ impl<V> Assembly<V> {
                 Vec::from_iter(chain.iter().flat_map(|hash| &self.parts[hash].text).copied());
             if frame::hash(&json) == part.whole {
                 let parts = chain.iter().filter_map(|hash| self.parts.remove(hash));
-                return Some((json, parts.map(|held| held.verdict).collect()));
+                return Some((json, parts.map(|held| held.validation).collect()));
             }
             self.parts.remove(&first);
         }

@@ -32,7 +32,9 @@ use super::{
 };
 use crate::{
     fetch::SyncServer,
-    swarm::{ConnectionId, Decision, MAX_PENDING, Outbound, Output, Swarms, TopicEvent, wire},
+    swarm::{
+        ConnectionId, MAX_PENDING, MessageValidation, Outbound, Output, Swarms, TopicEvent, wire,
+    },
     topics::state::TopicState,
 };
 
@@ -93,7 +95,7 @@ pub struct Announced {
     pub neighbors: bool,
 }
 
-/// A message that must be answered by [`Subscription::verdict`].
+/// A message that must be answered by [`Subscription::validation`].
 pub struct Unchecked {
     pub id: wire::MessageId,
     pub from: EndpointId,
@@ -403,8 +405,13 @@ impl Subscription {
         self.io.change(|swarms, now| swarms.join(self.topic, peer, now));
     }
 
-    pub fn verdict(&self, id: wire::MessageId) -> Verdict {
-        Verdict { io: self.io.clone(), topic: self.topic, id, decision: Decision::Refuse }
+    pub fn validation(&self, id: wire::MessageId) -> ValidationGuard {
+        ValidationGuard {
+            io: self.io.clone(),
+            topic: self.topic,
+            id,
+            decision: MessageValidation::Refuse,
+        }
     }
 }
 
@@ -425,31 +432,31 @@ impl Drop for Subscription {
 }
 
 /// The decision about one message. Dropping it refuses the message.
-pub struct Verdict {
+pub struct ValidationGuard {
     io: Arc<GossipIo>,
     topic: TopicId,
     id: wire::MessageId,
-    decision: Decision,
+    decision: MessageValidation,
 }
 
-impl Verdict {
+impl ValidationGuard {
     /// Forwards the message.
     pub fn accept(mut self) {
-        self.decision = Decision::Accept;
+        self.decision = MessageValidation::Accept;
     }
 
     /// Drops the message unchecked.
     pub fn skip(mut self) {
-        self.decision = Decision::Skip;
+        self.decision = MessageValidation::Skip;
     }
 
     /// Drops the message because of the budget of its neighbor.
     pub fn over_budget(mut self) {
-        self.decision = Decision::OverBudget;
+        self.decision = MessageValidation::OverBudget;
     }
 }
 
-impl Drop for Verdict {
+impl Drop for ValidationGuard {
     fn drop(&mut self) {
         self.io.change(|swarms, now| swarms.decide(self.topic, self.id, self.decision, now));
     }

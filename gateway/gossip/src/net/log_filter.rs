@@ -13,16 +13,16 @@ const TARGET: &str = "iroh::socket";
 const MESSAGE: &str = "Endpoint dropped without calling";
 
 /// A layer that disables this one event.
-pub struct HideDroppedEndpoint;
+pub struct DroppedEndpointFilter;
 
-impl<S: Subscriber> Layer<S> for HideDroppedEndpoint {
+impl<S: Subscriber> Layer<S> for DroppedEndpointFilter {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        let mut is_hidden = false;
+        let mut is_suppressed = false;
         if *event.metadata().level() == Level::ERROR && event.metadata().target() == TARGET {
             event.record(&mut |_: &Field, value: &dyn fmt::Debug| {
-                is_hidden |= format!("{value:?}").starts_with(MESSAGE);
+                is_suppressed |= format!("{value:?}").starts_with(MESSAGE);
             });
         }
-        !is_hidden
+        !is_suppressed
     }
 }

@@ -39,7 +39,7 @@ pub struct SwarmContext {
     pub ingest: Ingest,
     pub reader: Arc<dyn EventReader>,
     pub announced: mpsc::Sender<Announcement>,
-    pub budgets: Arc<ReceiveLimiter>,
+    pub receive_limits: Arc<ReceiveLimiter>,
     pub metrics: Arc<Metrics>,
     /// The topic as the rest of the gateway sees it.
     pub state: Arc<TopicState>,
@@ -82,7 +82,7 @@ impl SwarmContext {
             reader: self.reader.clone(),
             seal: Some(seal.clone()),
             announced: self.announced.clone(),
-            budgets: self.budgets.clone(),
+            receive_limits: self.receive_limits.clone(),
             metrics: self.metrics.clone(),
         };
         // Peers are joined only after a handshake, because a join reveals the id of the swarm. Configured

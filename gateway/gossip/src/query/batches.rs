@@ -45,14 +45,14 @@ async fn run(reader: &dyn EventReader, released: &watch::Sender<Seq>) {
     let mut checked = *released.borrow();
     while head.wait_for(|head| *head > checked).await.is_ok() {
         let mut due = Instant::now() + MAX_DELAY - MIN_DELAY;
-        let mut urgency = Urgency::Hidden;
+        let mut urgency = Urgency::Confidential;
         loop {
             let newest = *head.borrow_and_update();
             let pending = newest - *released.borrow();
             urgency = urgency.max(Urgency::of_entries(reader, checked, pending));
             checked = newest;
             match urgency {
-                Urgency::Hidden => {}
+                Urgency::Confidential => {}
                 Urgency::Ordinary => due = due.min(schedule.due()),
                 Urgency::Urgent => break,
             }
@@ -63,7 +63,7 @@ async fn run(reader: &dyn EventReader, released: &watch::Sender<Seq>) {
         sleep(MIN_DELAY).await;
         checked = *head.borrow();
         released.send_replace(checked);
-        if urgency != Urgency::Hidden {
+        if urgency != Urgency::Confidential {
             schedule.record_release(Instant::now());
         }
     }
@@ -73,7 +73,7 @@ async fn run(reader: &dyn EventReader, released: &watch::Sender<Seq>) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
     /// Neighbors may not learn of them, not even from the timing of other requests.
-    Hidden,
+    Confidential,
     Ordinary,
     /// A request to delete, or an old event. That may be context which a neighbor wants, or which has context itself.
     Urgent,
@@ -86,12 +86,12 @@ impl Urgency {
             return Self::Urgent;
         }
         let Some(entries) = reader.recent_log_after(checked) else { return Self::Urgent };
-        entries.iter().map(Self::of).max().unwrap_or(Self::Hidden)
+        entries.iter().map(Self::of).max().unwrap_or(Self::Confidential)
     }
 
     fn of(LogEntry { event, reach, .. }: &LogEntry) -> Self {
         if !reach.audience.is_disclosable() {
-            return Self::Hidden;
+            return Self::Confidential;
         }
         let is_old = event.created_at.saturating_add(OLD_AFTER_S) < unix_now();
         if is_old || matches!(event.kind, kinds::DELETION | kinds::VANISH) {

@@ -18,7 +18,7 @@ use crate::{
     broadcast::send_queue::{self, Outgoing},
     discovery::{dht_slot::Slot, reconnect, rounds},
     fetch::schedule::FetchRequest,
-    swarm::Decision,
+    swarm::MessageValidation,
     swarm::wire::MessageId,
 };
 
@@ -236,7 +236,7 @@ impl World {
                 let event = Event::parse(json).expect("simulated nodes send valid events");
                 if !here.admits(from, &event, now) {
                     return self.gossip(node, |swarms, now| {
-                        swarms.decide(TOPIC, id, Decision::OverBudget, now)
+                        swarms.decide(TOPIC, id, MessageValidation::OverBudget, now)
                     });
                 }
                 here.heard.push((event.id, here.hops[&id], self.now));
@@ -249,7 +249,8 @@ impl World {
             }
             other => panic!("a gateway sent a bad frame: {other:?}"),
         }
-        let decision = if is_accepted { Decision::Accept } else { Decision::Refuse };
+        let decision =
+            if is_accepted { MessageValidation::Accept } else { MessageValidation::Refuse };
         self.gossip(node, |swarms, now| swarms.decide(TOPIC, id, decision, now));
     }
 
@@ -259,7 +260,9 @@ impl World {
         let Node { held, events, .. } = &mut self.nodes[node];
         let stored = held.extract_if(.., |(_, ids)| ids.iter().any(|id| events.contains_key(id)));
         for (id, _) in Vec::from_iter(stored) {
-            self.gossip(node, |swarms, now| swarms.decide(TOPIC, id, Decision::Accept, now));
+            self.gossip(node, |swarms, now| {
+                swarms.decide(TOPIC, id, MessageValidation::Accept, now)
+            });
         }
         let now = self.instant();
         let neighbors: Vec<_> = self.nodes[node].neighbors.iter().copied().collect();

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 pub use connections::ConnectionId;
 use connections::Connections;
-pub use topic::{Decision, MAX_PENDING, TopicEvent};
+pub use topic::{MAX_PENDING, MessageValidation, TopicEvent};
 use topic::{Step, Swarm};
 use wire::MessageId;
 
@@ -143,7 +143,13 @@ impl Swarms {
     }
 
     /// Answers a [`TopicEvent::Check`]. Only an accepted message is forwarded.
-    pub fn decide(&mut self, topic: TopicId, id: MessageId, decision: Decision, now: Instant) {
+    pub fn decide(
+        &mut self,
+        topic: TopicId,
+        id: MessageId,
+        decision: MessageValidation,
+        now: Instant,
+    ) {
         self.step(topic, now, |swarm, steps| swarm.decide(id, decision, now, steps));
     }
 

@@ -53,7 +53,7 @@ pub enum TopicEvent {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
+pub enum MessageValidation {
     Accept,
     Refuse,
     /// It was not checked, so another copy may still be accepted.
@@ -189,7 +189,7 @@ impl Swarm {
                 let gossip = wire::Message::Broadcast(Broadcast::Gossip { id, content, scope });
                 let bytes = filtered.insert(postcard::to_vec(&gossip).unwrap_or_default());
                 match self.decisions.get(&id) {
-                    None => return self.hold(from, id, content, bytes, now, steps),
+                    None => return self.add_pending(from, id, content, bytes, now, steps),
                     Some(true) if self.prunes(&from, &id, now) => {}
                     Some(_) => return,
                 }
@@ -221,7 +221,7 @@ impl Swarm {
         postcard::from_bytes(bytes).ok()
     }
 
-    fn hold(
+    fn add_pending(
         &mut self,
         from: EndpointId,
         id: MessageId,
@@ -262,7 +262,7 @@ impl Swarm {
     pub fn decide(
         &mut self,
         id: MessageId,
-        decision: Decision,
+        decision: MessageValidation,
         now: Instant,
         steps: &mut Vec<Step>,
     ) {
@@ -275,17 +275,17 @@ impl Swarm {
             self.pending_counts.insert(counted_for, count - 1);
         }
         match decision {
-            Decision::OverBudget => self.throttle.over_budget(from, size, now),
-            Decision::Skip => self.throttle.unchecked(from, size, now),
-            Decision::Accept | Decision::Refuse => {}
+            MessageValidation::OverBudget => self.throttle.over_budget(from, size, now),
+            MessageValidation::Skip => self.throttle.unchecked(from, size, now),
+            MessageValidation::Accept | MessageValidation::Refuse => {}
         }
         // This gateway may have sent the same content during the check.
-        if matches!(decision, Decision::Skip | Decision::OverBudget)
+        if matches!(decision, MessageValidation::Skip | MessageValidation::OverBudget)
             || self.decisions.contains_key(&id)
         {
             return;
         }
-        let is_accepted = decision == Decision::Accept;
+        let is_accepted = decision == MessageValidation::Accept;
         self.remember(id, is_accepted, now);
         if is_accepted {
             copies.retain(|peer| self.neighbors.contains_key(peer));

@@ -27,11 +27,11 @@ use tokio_util::sync::CancellationToken;
 use super::state::TopicState;
 use crate::{
     broadcast::{
-        announcements::HeldAnnouncements, parts::Assembly, receive_limits::ReceiveLimiter,
+        announcements::PendingAnnouncements, parts::Assembly, receive_limits::ReceiveLimiter,
     },
     fetch::Announcement,
     net::{
-        gossip_io::{Unchecked, Verdict},
+        gossip_io::{Unchecked, ValidationGuard},
         stack::StackHandle,
     },
     peer_id,
@@ -54,14 +54,14 @@ pub struct TopicActor {
     /// Announced events to fetch.
     pub announced: mpsc::Sender<Announcement>,
     /// Limits what each neighbor may deliver.
-    pub budgets: Arc<ReceiveLimiter>,
+    pub receive_limits: Arc<ReceiveLimiter>,
     pub metrics: Arc<Metrics>,
 }
 
 /// Messages that wait for others, or for the store.
-struct Held {
-    announcements: HeldAnnouncements<Verdict>,
-    parts: Assembly<Verdict>,
+struct PendingMessages {
+    announcements: PendingAnnouncements<ValidationGuard>,
+    parts: Assembly<ValidationGuard>,
 }
 
 /// A message other than a whole event.
@@ -79,49 +79,54 @@ impl TopicActor {
         self.state.subscribed();
         let labels = TopicLabels { topic: self.state.name().to_string() };
         let received = self.metrics.frames_received.get_or_create_owned(&labels);
-        let announcements = HeldAnnouncements::new(self.reader.clone(), self.state.name().clone());
-        let mut held = Held { announcements, parts: Assembly::default() };
+        let announcements =
+            PendingAnnouncements::new(self.reader.clone(), self.state.name().clone());
+        let mut pending = PendingMessages { announcements, parts: Assembly::default() };
         let mut submissions = FuturesUnordered::new();
         loop {
-            let expiry =
-                held.announcements.next_expiry().into_iter().chain(held.parts.next_expiry()).min();
+            let expiry = pending
+                .announcements
+                .next_expiry()
+                .into_iter()
+                .chain(pending.parts.next_expiry())
+                .min();
             tokio::select! {
                 () = token.cancelled() => return,
                 Some(peers) = found.recv() => peers.into_iter().for_each(|peer| subscription.join(peer)),
                 Some(()) = submissions.next(), if !submissions.is_empty() => {}
                 Some(message) = unchecked.recv(), if submissions.len() < MAX_IN_PIPELINE => {
                     received.inc();
-                    let verdict = subscription.verdict(message.id);
-                    match self.read(&message, verdict, &mut held) {
+                    let validation = subscription.validation(message.id);
+                    match self.read(&message, validation, &mut pending) {
                         Ok(event) => submissions.extend(event.map(|event| self.submit(event, message.from))),
                         Err(cause) => _ = self.metrics.frames_dropped.get_or_create(&CauseLabels { cause }).inc(),
                     }
                 }
-                verdicts = held.announcements.stored() => verdicts.into_iter().for_each(Verdict::accept),
+                validations = pending.announcements.stored() => validations.into_iter().for_each(ValidationGuard::accept),
                 () = sleep_until(expiry.unwrap_or_else(Instant::now)), if expiry.is_some() => {
-                    held.announcements.expire(Instant::now());
-                    held.parts.expire(Instant::now());
+                    pending.announcements.expire(Instant::now());
+                    pending.parts.expire(Instant::now());
                 }
             }
         }
     }
 
-    /// Returns the event of a message with the verdicts that depend on it, or why it is dropped. That is no
+    /// Returns the event of a message with the validations that depend on it, or why it is dropped. That is no
     /// violation, because 0.1.0 gateways forward messages unchecked.
     fn read(
         &self,
         Unchecked { from, content, .. }: &Unchecked,
-        verdict: Verdict,
-        held: &mut Held,
-    ) -> Result<Option<(Delivered, Vec<Verdict>)>, &'static str> {
+        validation: ValidationGuard,
+        pending: &mut PendingMessages,
+    ) -> Result<Option<(Delivered, Vec<ValidationGuard>)>, &'static str> {
         let now = Instant::now();
-        let missed = |verdict: Verdict, cause| {
-            verdict.skip();
+        let missed = |validation: ValidationGuard, cause| {
+            validation.skip();
             self.state.lagged();
             cause
         };
-        if !self.budgets.allow(*from, content.len(), now) {
-            return Err(missed(verdict, "over budget"));
+        if !self.receive_limits.allow(*from, content.len(), now) {
+            return Err(missed(validation, "over budget"));
         }
         let (budgets, is_public) = (self.ingest.budgets(), self.seal.is_none());
         let (topic, peer) = (self.state.name(), peer_id(from));
@@ -136,7 +141,7 @@ impl TopicActor {
             None => match GossipFrame::decode(frame).map_err(cause) {
                 Ok(GossipFrame::Event(json)) => match parse(json) {
                     // The pipeline charges events.
-                    Ok(event) => return Ok(Some((event, vec![verdict]))),
+                    Ok(event) => return Ok(Some((event, vec![validation]))),
                     Err(cause) => Err(cause),
                 },
                 Ok(GossipFrame::Announce(ids)) => Ok(Content::Ids(frame::ids(ids))),
@@ -147,48 +152,52 @@ impl TopicActor {
         if fetches && !budgets.may_fetch(topic, peer, is_public)
             || is_public && !budgets.spend(topic, peer, content.len())
         {
-            verdict.over_budget();
+            validation.over_budget();
             return Err("budget for strangers");
         }
         match read? {
             Content::Part(part) => {
-                let Some((json, verdicts)) = held.parts.add(part, verdict, now) else {
+                let Some((json, validations)) = pending.parts.add(part, validation, now) else {
                     return Ok(None);
                 };
                 let delivered = parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?;
                 // Other events are announced, so that each gateway fetches them once.
                 let is_ephemeral = delivered.event.class() == Class::Ephemeral;
-                if is_ephemeral { Ok(Some((delivered, verdicts))) } else { Err("no event") }
+                if is_ephemeral { Ok(Some((delivered, validations))) } else { Err("no event") }
             }
             Content::Ids(ids) => {
                 if self.announced.try_send(Announcement { peer: *from, ids: ids.clone() }).is_err()
                 {
-                    return Err(missed(verdict, "too many announcements"));
+                    return Err(missed(validation, "too many announcements"));
                 }
-                held.announcements.add(ids, verdict, now);
+                pending.announcements.add(ids, validation, now);
                 Ok(None)
             }
         }
     }
 
-    async fn submit(&self, (delivered, verdicts): (Delivered, Vec<Verdict>), peer: EndpointId) {
+    async fn submit(
+        &self,
+        (delivered, validations): (Delivered, Vec<ValidationGuard>),
+        peer: EndpointId,
+    ) {
         let topic = self.state.name().clone();
         let peer = peer_id(&peer);
         let origin = Origin::Gossip { topic: topic.clone(), peer };
-        let verdicts = Arc::new(Mutex::new(verdicts));
-        let to_forward = verdicts.clone();
+        let validations = Arc::new(Mutex::new(validations));
+        let to_forward = validations.clone();
         let forward = Box::new(move || {
-            std::mem::take(&mut *to_forward.lock()).into_iter().for_each(Verdict::accept);
+            std::mem::take(&mut *to_forward.lock()).into_iter().for_each(ValidationGuard::accept);
         });
         let candidate = delivered.into_candidate(origin, self.ingest.private_topics());
         let outcome = self.ingest.submit_and_forward(candidate, forward).await;
-        let refused = std::mem::take(&mut *verdicts.lock());
+        let refused = std::mem::take(&mut *validations.lock());
         // Refused events use up the budget, too, also those that claim a known author.
         if !refused.is_empty()
             && (outcome.is_over_budget()
                 || !self.ingest.budgets().may_fetch(&topic, peer, self.seal.is_none()))
         {
-            refused.into_iter().for_each(Verdict::over_budget);
+            refused.into_iter().for_each(ValidationGuard::over_budget);
         }
     }
 }

@@ -61,7 +61,7 @@ pub struct TopicLauncher {
     pub ingest: Ingest,
     pub reader: Arc<dyn EventReader>,
     pub metrics: Arc<Metrics>,
-    pub budgets: Arc<ReceiveLimiter>,
+    pub receive_limits: Arc<ReceiveLimiter>,
     pub mail: Arc<MailServices>,
     pub tasks: Tasks,
 }
@@ -101,7 +101,7 @@ impl TopicLauncher {
             reader: self.reader.clone(),
             seal: None,
             announced,
-            budgets: self.budgets.clone(),
+            receive_limits: self.receive_limits.clone(),
             metrics: self.metrics.clone(),
         };
         let fetcher = self.fetcher(&state, &rebroadcaster);
@@ -193,7 +193,7 @@ impl TopicLauncher {
             ingest: self.ingest.clone(),
             reader: self.reader.clone(),
             announced,
-            budgets: self.budgets.clone(),
+            receive_limits: self.receive_limits.clone(),
             metrics: self.metrics.clone(),
             state: state.clone(),
             meet: meet.clone(),

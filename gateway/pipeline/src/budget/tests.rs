@@ -145,7 +145,7 @@ async fn the_way_in_decides_the_pool_and_mentions_and_authentication_do_not() {
         pool(&budgets, &Candidate { event, origin, target }).unwrap()
     };
     assert_eq!(of(1, Role::Program, None), None);
-    assert_eq!(of(1, Role::Program, Some(LocalReason::Held)), None);
+    assert_eq!(of(1, Role::Program, Some(LocalReason::NewAuthor)), None);
     assert_eq!(of(1, Role::Program, Some(LocalReason::Localhost)), Some(Pool::Clients));
     assert_eq!(of(1, Role::Page, None), Some(Pool::Clients));
     assert_eq!(of(1, Role::Remote, None), Some(Pool::Remote));

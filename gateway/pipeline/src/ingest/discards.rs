@@ -52,7 +52,7 @@ impl Ingest {
             Cause::Ban if !self.is_banned(event) => None,
             Cause::Ban => Some(DiscardReason::Banned),
             Cause::Deleted => Some(DiscardReason::Deleted),
-            Cause::Replaced => Some(DiscardReason::Replaced),
+            Cause::Replaced => Some(DiscardReason::Superseded),
             Cause::Limit | Cause::Retention if is_too_old && is_stranger => {
                 Some(DiscardReason::EvictedStranger)
             }

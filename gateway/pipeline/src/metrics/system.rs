@@ -3,7 +3,7 @@
 
 use std::{path::Path, sync::atomic::AtomicU64};
 
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::filesystem;
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
     registry::Registry,
@@ -58,7 +58,7 @@ impl SystemMetrics {
 
     /// Updates the space of the file system that holds the database.
     pub fn measure_disk(&self, database: &Path) {
-        if let Ok(disk) = files::disk_usage(database) {
+        if let Ok(disk) = filesystem::disk_usage(database) {
             self.disk_free.set(i64::try_from(disk.free).unwrap_or(i64::MAX));
             self.disk_size.set(i64::try_from(disk.size).unwrap_or(i64::MAX));
         }

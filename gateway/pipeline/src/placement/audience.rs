@@ -36,7 +36,8 @@ pub enum LocalReason {
     CachingClient,
     NotOwner,
     /// Until it is known whether its client is a cache.
-    Held,
+    #[serde(rename = "held")]
+    NewAuthor,
     /// Read from a relay for an owner, found at a neighbor outside the shared topics, or exported as local.
     Fetched,
     /// It has an `h` tag.
@@ -63,7 +64,7 @@ impl LocalReason {
             Self::Old => "old",
             Self::CachingClient => "caching_client",
             Self::NotOwner => "not_owner",
-            Self::Held | Self::Waiting => "held",
+            Self::NewAuthor | Self::Waiting => "held",
             Self::Fetched | Self::Mirrored => "fetched",
             Self::Group => "group",
             Self::Filtered => "filtered",
@@ -83,7 +84,7 @@ impl LocalReason {
                  `nostr-gateway owner add` with your npub"
             }
             Self::NotOwner => "only events of owners are shared (topics.from)",
-            Self::Held => "an author's first events are shared after five seconds",
+            Self::NewAuthor => "an author's first events are shared after five seconds",
             Self::Fetched => {
                 "it was read from a relay or a neighbor on request, or imported as local"
             }

@@ -11,7 +11,7 @@ use crate::{Audience, LocalReason, Placement, SharingRule, Target};
 pub struct DeferredSharing {
     /// 0 if it was not published on `/`.
     pub client: i64,
-    /// The audience afterwards. [`LocalReason::Held`] means public, unless the client proves to be a cache.
+    /// The audience afterwards. [`LocalReason::NewAuthor`] means public, unless the client proves to be a cache.
     pub then: Audience,
     pub topics: Vec<TopicName>,
     /// `None` if it is due after some seconds.
@@ -48,9 +48,10 @@ impl Placing<'_> {
             now.audience = WAITING;
             now.topics.clear();
         }
-        let is_held = rule.is_some() && wanted.audience == Audience::Local(LocalReason::Held);
+        let is_new_author =
+            rule.is_some() && wanted.audience == Audience::Local(LocalReason::NewAuthor);
         let is_stored = self.event.class() != kinds::Class::Ephemeral;
-        if !(awaits_target && is_stored || waits_by_rule || is_held) {
+        if !(awaits_target && is_stored || waits_by_rule || is_new_author) {
             return (now, None);
         }
         let rule = rule.unwrap_or_default();
@@ -118,7 +119,7 @@ impl Placing<'_> {
     /// Whether all clients get an event with this placement, now or in some seconds.
     pub(super) fn reaches_everyone(&self, placement: &Placement) -> bool {
         let audience = self.routing.private.audience_for_clients(placement);
-        matches!(audience, Audience::Public | Audience::Local(LocalReason::Held))
+        matches!(audience, Audience::Public | Audience::Local(LocalReason::NewAuthor))
     }
 
     /// Whether a relay hint names a topic that is not public here.

@@ -39,12 +39,12 @@ impl Placing<'_> {
         }
 
         match placement.audience {
-            Audience::Public | Audience::Local(LocalReason::Held)
+            Audience::Public | Audience::Local(LocalReason::NewAuthor)
                 if is_from_client && files::links_loopback(event) =>
             {
                 Some(Remark::LocalLink)
             }
-            Audience::Local(LocalReason::Held) => None,
+            Audience::Local(LocalReason::NewAuthor) => None,
             // Without a default topic, the gateway is a plain relay for its clients.
             Audience::Local(LocalReason::Barred) | Audience::Parties
                 if placement.topics.is_empty() && !routing.has_default() =>

@@ -54,7 +54,7 @@ impl Rule {
             Banned => Some(Self::Ban),
             Evicted | EvictedStranger => Some(Self::Limit),
             // By its author or the operator, for good.
-            Replaced | Deleted | Vanished | Removed => None,
+            Superseded | Deleted | Vanished | Removed => None,
             // It waits for review, or was never stored.
             Held | Refused | Rejected | RateLimited | Failed => None,
         }

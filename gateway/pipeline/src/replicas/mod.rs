@@ -31,7 +31,7 @@ pub fn is_copied(event: &Event, audience: Audience) -> bool {
         Audience::Public | Audience::Parties => true,
         Audience::Private | Audience::Isolated => false,
         // It is copied when its audience is decided.
-        Audience::Local(LocalReason::Held | LocalReason::Waiting) => false,
+        Audience::Local(LocalReason::NewAuthor | LocalReason::Waiting) => false,
         // Only the readers of its room may get it, and a replica may not know that room.
         Audience::Local(LocalReason::Group) => room::ids_in(event).is_empty(),
         Audience::Local(_) => true,
@@ -120,7 +120,7 @@ mod tests {
             (1, &[], Local(Old), true),
             (9, of_other_group, Local(Group), true),
             (9, of_room, Local(Group), false),
-            (1, &[], Local(Held), false),
+            (1, &[], Local(NewAuthor), false),
             (1, &[], Local(Waiting), false),
             (1, &[], Private, false),
             (1, &[], Isolated, false),

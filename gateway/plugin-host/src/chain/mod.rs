@@ -90,7 +90,7 @@ impl PluginChain {
 
     /// Loads, compiles and starts the plugins in a directory: each folder in it, or symbolic link to one,
     /// that contains a `plugin.toml`. Names that begin with a dot are ignored. Blocks while compiling, and
-    /// runs guest code: never call it on an async worker.
+    /// runs plugin code: never call it on an async worker.
     ///
     /// A plugin that fails to load is logged once and stays in the chain: it rejects the events in its scope,
     /// or lets them pass if its manifest says so. One with an unreadable manifest rejects all events.

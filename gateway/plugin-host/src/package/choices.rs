@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, fs, io, path::Path};
 
 use nostr_gateway_protocol::hex;
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::filesystem;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -91,10 +91,10 @@ fn hash(bytes: &[u8]) -> String {
 pub fn mark(folder: &Path, names: &[&str]) -> io::Result<()> {
     let Some(mut record) = Record::read(folder) else { return Ok(()) };
     record.values.retain(|name, _| !names.contains(&name.as_str()));
-    files::replace(&folder.join(RECORD), |draft: &Path| {
+    filesystem::replace(&folder.join(RECORD), |draft: &Path| {
         let file = fs::File::create(draft)?;
         serde_json::to_writer(&file, &record)?;
-        files::give_to_owner_of(folder, draft)?;
+        filesystem::give_to_owner_of(folder, draft)?;
         Ok(file)
     })
 }

@@ -43,7 +43,7 @@ pub fn folders(dir: &Path, mut misplaced: impl FnMut(&Path, bool)) -> io::Result
     let mut folders = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if is_hidden(&entry.file_name()) {
+        if is_dotfile(&entry.file_name()) {
             continue;
         }
         let path = entry.path();
@@ -91,7 +91,7 @@ pub fn warn_of_misplaced(path: &Path, is_folder: bool) {
 pub fn watched(folder: &Path) -> Vec<OsString> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut names: Vec<_> = entries.map(|entry| entry.file_name()).collect();
-    names.retain(|name| !is_hidden(name));
+    names.retain(|name| !is_dotfile(name));
     names.sort();
     // Saves parsing the manifest of a component, which can be large.
     let is_usual = |name: &OsString| {
@@ -122,7 +122,7 @@ pub fn watched(folder: &Path) -> Vec<OsString> {
 
 fn add_data_files(folder: &Path, under: &Path, max: usize, paths: &mut Vec<OsString>) {
     let entries = fs::read_dir(folder.join(under)).into_iter().flatten().flatten();
-    let mut entries: Vec<_> = entries.filter(|entry| !is_hidden(&entry.file_name())).collect();
+    let mut entries: Vec<_> = entries.filter(|entry| !is_dotfile(&entry.file_name())).collect();
     entries.sort_by_cached_key(fs::DirEntry::file_name);
     for entry in entries {
         if paths.len() >= max {
@@ -156,7 +156,7 @@ pub(super) fn restarts_program(manifest: &Manifest, name: &OsStr) -> bool {
         || has_extension(&SOURCE_EXTENSIONS)
 }
 
-fn is_hidden(name: &OsStr) -> bool {
+fn is_dotfile(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(b".")
 }
 

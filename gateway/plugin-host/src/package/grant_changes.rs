@@ -11,7 +11,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::audit::{Actor, Audit};
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::filesystem;
 use serde_json::json;
 
 use super::{
@@ -89,7 +89,7 @@ impl Audited {
         let open = || -> io::Result<File> {
             let file =
                 File::options().read(true).write(true).create(true).truncate(false).open(&path)?;
-            files::give_to_owner_of(data_dir, &path)?;
+            filesystem::give_to_owner_of(data_dir, &path)?;
             file.lock()?;
             Ok(file)
         };

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::filesystem;
 use serde::Deserialize;
 
 use super::manifest::{self, Capability, MAX_BYTES, Manifest};
@@ -92,10 +92,10 @@ impl Grants {
         let create = |draft: &Path| {
             let mut file = File::create(draft)?;
             file.write_all(format!("{HEAD}{}", self.entries()).as_bytes())?;
-            files::give_to_owner_of(data_dir, draft)?;
+            filesystem::give_to_owner_of(data_dir, draft)?;
             Ok(file)
         };
-        files::replace(&path, create).map_err(|error| GrantedError::Write { path, error })
+        filesystem::replace(&path, create).map_err(|error| GrantedError::Write { path, error })
     }
 
     /// Returns the ids of the plugins that have an entry.

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use nostr_gateway_sys::files::{self, give_to_owner_of};
+use nostr_gateway_sys::filesystem::{self, give_to_owner_of};
 use tempfile::TempDir;
 
 pub use replace::{InstalledConfig, ShadowPlace};
@@ -237,7 +237,7 @@ impl Package {
     }
 
     /// Compiles the plugin and checks that it starts, with all capabilities granted. Blocks while compiling,
-    /// and runs guest code. A program is started without a sandbox.
+    /// and runs plugin code. A program is started without a sandbox.
     ///
     /// # Errors
     /// When it does not run.
@@ -330,9 +330,9 @@ impl Package {
         self.write(&draft, dir).map_err(failed(&draft))?;
         let placed = match existing {
             Some(_) => replace_folder(&folder, &draft, &previous_folder(&folder, id)),
-            None => files::rename(&draft, &folder),
+            None => filesystem::rename(&draft, &folder),
         };
-        placed.and_then(|()| files::flush_folder(dir)).map_err(failed(&folder))?;
+        placed.and_then(|()| filesystem::flush_folder(dir)).map_err(failed(&folder))?;
         Ok(folder)
     }
 
@@ -352,11 +352,11 @@ impl Package {
         self.write_files(folder, dir)?;
         let record = serde_json::to_vec(&self.record)?;
         for (name, bytes) in self.main_files().into_iter().chain([(choices::RECORD, &record[..])]) {
-            files::write(&folder.join(name), bytes)?;
+            filesystem::write(&folder.join(name), bytes)?;
             give_to_owner_of(dir, &folder.join(name))?;
         }
         give_to_owner_of(dir, folder)?;
-        files::flush_folders(folder)
+        filesystem::flush_folders(folder)
     }
 }
 
@@ -365,10 +365,10 @@ impl Package {
 fn replace_folder(folder: &Path, new: &Path, previous: &Path) -> io::Result<()> {
     remove_all(previous)?;
     if exchange(folder, new).is_ok() {
-        return files::rename(new, previous);
+        return filesystem::rename(new, previous);
     }
-    files::rename(folder, previous)?;
-    files::rename(new, folder).inspect_err(|_| drop(files::rename(previous, folder)))
+    filesystem::rename(folder, previous)?;
+    filesystem::rename(new, folder).inspect_err(|_| drop(filesystem::rename(previous, folder)))
 }
 
 /// Exchanges the names of two folders, so that even a crash leaves both. Not all file systems support it.

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::filesystem;
 
 use super::{
     folders::{folders, previous_folder, previous_version},
@@ -56,7 +56,7 @@ pub fn remove(dir: &Path, id: &str) -> Result<PathBuf, InstallError> {
     // Renamed to a hidden name first, so that a scan never finds a partly deleted plugin.
     let doomed = dir.join(format!(".{}.removed", folder_name(&folder)));
     remove_all(&doomed).map_err(failed)?;
-    files::rename(&folder, &doomed).map_err(failed)?;
+    filesystem::rename(&folder, &doomed).map_err(failed)?;
     remove_all(&doomed).map_err(failed)?;
     remove_all(&previous_folder(&folder, id)).map_err(failed)?;
     Ok(folder)

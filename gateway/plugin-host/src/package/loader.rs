@@ -92,7 +92,7 @@ impl Loader {
     }
 
     /// Loads the plugin found in a folder, for `workers` threads.
-    /// Blocks while compiling, and runs guest code.
+    /// Blocks while compiling, and runs plugin code.
     ///
     /// If it does not run, an earlier version keeps running, so that a broken update does no harm, unless the
     /// operator revoked its grants. Unchanged plugins are not loaded again.
@@ -234,7 +234,7 @@ enum LoadedPlugin {
 }
 
 impl LoadedPlugin {
-    /// Checks that a component starts, by creating an instance and calling its `init`. Runs guest code.
+    /// Checks that a component starts, by creating an instance and calling its `init`. Runs plugin code.
     fn start(plugin: Arc<Plugin>) -> Result<Self, CallError> {
         let instance = Instance::new(&plugin)?;
         let first = plugin.manifest.world.evaluates_events().then_some(instance);

@@ -15,7 +15,7 @@ use crate::package::{
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
 const MAX_DEPTH: usize = 16;
 
-fn is_hidden(path: &Path) -> bool {
+fn is_dotfile(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
 }
 
@@ -70,7 +70,7 @@ impl Packed {
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
-        nostr_gateway_sys::files::write(&path, &self.bytes)?;
+        nostr_gateway_sys::filesystem::write(&path, &self.bytes)?;
         #[cfg(unix)]
         fs::set_permissions(
             &path,
@@ -102,7 +102,7 @@ fn pack_into(
     for entry in fs::read_dir(folder.join(under))? {
         let entry = entry?;
         let path = under.join(entry.file_name());
-        if is_hidden(&path) || path == Path::new(manifest::FILE_NAME) {
+        if is_dotfile(&path) || path == Path::new(manifest::FILE_NAME) {
             continue;
         }
         let metadata = entry.metadata()?;

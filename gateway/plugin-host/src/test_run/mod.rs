@@ -119,7 +119,7 @@ impl LineResult {
 }
 
 impl TestedPlugin {
-    /// Starts a plugin with all its capabilities. Blocks while compiling, and runs guest code.
+    /// Starts a plugin with all its capabilities. Blocks while compiling, and runs plugin code.
     ///
     /// # Errors
     /// When it does not run.

@@ -16,7 +16,7 @@ impl Plugin {
     }
 
     /// Starts `count` instances with a new copy of a file, puts them into `spares`, and then switches to that copy.
-    /// Returns whether the file has changed. Runs guest code.
+    /// Returns whether the file has changed. Runs plugin code.
     ///
     /// # Errors
     /// When the plugin fails to start with the new copy.

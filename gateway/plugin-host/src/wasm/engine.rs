@@ -21,10 +21,10 @@ const EPOCH_INTERVAL: Duration = Duration::from_millis(5);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Maximum stack of a guest. It is part of the worker thread's own stack of 2 MiB.
+/// Maximum stack of a plugin. It is part of the worker thread's own stack of 2 MiB.
 const STACK_BYTES: usize = 512 * 1024;
 
-/// In a small address space: the guard regions of a guest's memory, and the most that it reserves to grow.
+/// In a small address space: the guard regions of a plugin's memory, and the most that it reserves to grow.
 const SMALL_GUARD_BYTES: u64 = 64 << 10;
 const MAX_GROWTH_BYTES: u64 = 256 << 20;
 

@@ -103,7 +103,7 @@ impl LinkedComponent {
         self.component.engine()
     }
 
-    /// Creates an instance and calls its `init`. Runs guest code.
+    /// Creates an instance and calls its `init`. Runs plugin code.
     pub fn start(&self, store: &mut Store<Host>) -> wasmtime::Result<(Exports, Hooks, InitResult)> {
         let instance = self.component.instantiate(&mut *store)?;
         let exports = match self.world {

@@ -45,7 +45,7 @@ pub struct Instance {
 }
 
 impl Instance {
-    /// Creates an instance and calls its `init`. Runs guest code: never call it on an async worker.
+    /// Creates an instance and calls its `init`. Runs plugin code: never call it on an async worker.
     ///
     /// # Errors
     /// When it exceeds a limit, traps, or its `init` returns an error.
@@ -111,7 +111,7 @@ impl Instance {
         self.alive
     }
 
-    /// Evaluates one event. `left` is what remains of the chain's time budget of `whole_ms`. Runs guest code:
+    /// Evaluates one event. `left` is what remains of the chain's time budget of `whole_ms`. Runs plugin code:
     /// never call it on an async worker.
     ///
     /// # Errors
@@ -191,7 +191,7 @@ impl Instance {
     }
 
     /// Asks a topic policy whether a visit may join a topic. Runs
-    /// guest code: never call it on an async worker.
+    /// plugin code: never call it on an async worker.
     ///
     /// # Errors
     /// When it exceeds a limit or traps. The instance must not be used again.
@@ -218,7 +218,7 @@ impl Instance {
 }
 
 /// Creates the wasmtime store of one instance, with all limits of the manifest. The time limit of `init`
-/// starts here, because creating the instance runs guest code too.
+/// starts here, because creating the instance runs plugin code too.
 fn store(plugin: &Plugin, shared: &Arc<Shared>, files: Arc<Files>) -> Store<Host> {
     let limits = &plugin.manifest.limits;
     let host = Host {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::params::Params;
-use crate::{Moderator, ModeratorError, RuleTarget};
+use crate::{RuleChangeError, RuleEditor, RuleTarget};
 
 /// Maximum length of a relay's name and description, in bytes.
 const MAX_NAME: usize = 256;
@@ -66,7 +66,7 @@ impl Call {
 
 /// A request of an admin, with everything needed to carry it out.
 pub(super) struct AdminRequest<'a> {
-    pub moderator: &'a Moderator,
+    pub rule_editor: &'a RuleEditor,
     pub actor: Actor,
     pub address: IpAddr,
 }
@@ -74,8 +74,8 @@ pub(super) struct AdminRequest<'a> {
 impl AdminRequest<'_> {
     /// Carries out the request. The error text is sent to the admin.
     pub async fn call(&self, call: &Call) -> Result<Value, String> {
-        let rules = self.moderator.moderation.rules();
-        let rights = self.moderator.snapshot();
+        let rules = self.rule_editor.moderation.rules();
+        let rights = self.rule_editor.snapshot();
         match call.method.as_str() {
             "supportedmethods" => Ok(METHODS
                 .iter()
@@ -91,7 +91,7 @@ impl AdminRequest<'_> {
             "listdisallowedkinds" => Ok(rules.disallowed_kinds.keys().copied().collect()),
             "listeventsneedingmoderation" => {
                 let pending = self
-                    .moderator
+                    .rule_editor
                     .reviews
                     .pending(None)
                     .await
@@ -111,27 +111,27 @@ impl AdminRequest<'_> {
     /// Carries out a method that changes the rules.
     async fn change(&self, call: &Call) -> Result<(), Box<dyn Error + Send + Sync>> {
         use RuleList::{AllowedKinds, DisallowedKinds};
-        let Self { moderator, actor, .. } = *self;
+        let Self { rule_editor, actor, .. } = *self;
         let params = Params(&call.params);
         let key = || params.pubkey().map(RuleTarget::Key);
         let event = || params.event().map(RuleTarget::Event);
         match call.method.as_str() {
-            "banpubkey" => _ = moderator.ban(actor, key()?, params.reason()?).await?,
-            "unbanpubkey" => moderator.unban(actor, key()?).await?,
-            "allowpubkey" => moderator.allow(actor, key()?, params.reason()?).await?,
-            "unallowpubkey" => moderator.unallow(actor, key()?).await?,
-            "banevent" => _ = moderator.ban(actor, event()?, params.reason()?).await?,
-            "unbanevent" => moderator.unban(actor, event()?).await?,
-            "allowevent" => moderator.allow(actor, event()?, params.reason()?).await?,
-            "unallowevent" => moderator.unallow(actor, event()?).await?,
+            "banpubkey" => _ = rule_editor.ban(actor, key()?, params.reason()?).await?,
+            "unbanpubkey" => rule_editor.unban(actor, key()?).await?,
+            "allowpubkey" => rule_editor.allow(actor, key()?, params.reason()?).await?,
+            "unallowpubkey" => rule_editor.unallow(actor, key()?).await?,
+            "banevent" => _ = rule_editor.ban(actor, event()?, params.reason()?).await?,
+            "unbanevent" => rule_editor.unban(actor, event()?).await?,
+            "allowevent" => rule_editor.allow(actor, event()?, params.reason()?).await?,
+            "unallowevent" => rule_editor.unallow(actor, event()?).await?,
             "blockip" => {
                 let network = params.network()?;
                 if network.contains(self.address) {
                     return Err(format!("{network} includes your own address").into());
                 }
-                moderator.ban(actor, RuleTarget::Address(network), params.reason()?).await?;
+                rule_editor.ban(actor, RuleTarget::Address(network), params.reason()?).await?;
             }
-            "unblockip" => moderator.unban(actor, RuleTarget::Address(params.network()?)).await?,
+            "unblockip" => rule_editor.unban(actor, RuleTarget::Address(params.network()?)).await?,
             "changerelayname" => self.rename("name", params.short_text(MAX_NAME)?).await?,
             "changerelaydescription" => {
                 self.rename("description", params.short_text(MAX_DESCRIPTION)?).await?;
@@ -145,12 +145,12 @@ impl AdminRequest<'_> {
                 };
                 let change = Change::moving(kind, Some(from), to, &reason);
                 let details = json!({ "kind": kind, "reason": reason });
-                moderator.change(actor, action, details, change).await?;
+                rule_editor.change(actor, action, details, change).await?;
             }
             "unlistkind" => {
                 let kind = params.kind()?;
                 let change = Change::taking(kind, &[AllowedKinds, DisallowedKinds]);
-                moderator.change(actor, "kind_unlist", json!({ "kind": kind }), change).await?;
+                rule_editor.change(actor, "kind_unlist", json!({ "kind": kind }), change).await?;
             }
             _ => {
                 let why = "this method is not supported (supportedmethods lists those that are)";
@@ -161,13 +161,13 @@ impl AdminRequest<'_> {
     }
 
     /// Overrides a value of the configuration. An empty text restores it.
-    async fn rename(&self, field: &str, value: String) -> Result<(), ModeratorError> {
+    async fn rename(&self, field: &str, value: String) -> Result<(), RuleChangeError> {
         let change = if value.is_empty() {
             Change::taking(field, &[RuleList::Relay])
         } else {
             Change::moving(field, None, RuleList::Relay, &value)
         };
-        self.moderator.change(self.actor, "relay_change", json!({ field: value }), change).await
+        self.rule_editor.change(self.actor, "relay_change", json!({ field: value }), change).await
     }
 }
 

@@ -24,7 +24,7 @@ use nostr_gateway_sys::{clock::unix_now, tasks};
 use serde_json::{Value, json};
 use url::Url;
 
-use super::{Moderator, Relay, forwarded::Client};
+use super::{Relay, RuleEditor, forwarded::Client};
 use auth::{Replays, SignedRequest};
 
 /// Content type of requests and responses.
@@ -36,7 +36,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The admins, and what the API needs to carry out their requests.
 pub struct Management {
-    moderator: Arc<Moderator>,
+    rule_editor: Arc<RuleEditor>,
     replays: Replays,
     /// Unix seconds. Older signatures are refused, because they may have been used before the restart.
     started: u64,
@@ -46,10 +46,10 @@ pub struct Management {
 
 impl Management {
     /// `None` if there are no admins.
-    pub fn new(moderator: Arc<Moderator>) -> Option<Self> {
-        let has_admins = moderator.snapshot().has_admins();
+    pub fn new(rule_editor: Arc<RuleEditor>) -> Option<Self> {
+        let has_admins = rule_editor.snapshot().has_admins();
         has_admins.then(|| Self {
-            moderator,
+            rule_editor,
             replays: Replays::default(),
             started: unix_now(),
             started_at: std::time::Instant::now(),
@@ -93,8 +93,8 @@ pub(super) async fn answer(
             return failure(StatusCode::BAD_REQUEST, why);
         }
     };
-    let (moderator, actor) = (&*management.moderator, Actor::Admin(admin));
-    let caller = methods::AdminRequest { moderator, actor, address: client.address };
+    let (rule_editor, actor) = (&*management.rule_editor, Actor::Admin(admin));
+    let caller = methods::AdminRequest { rule_editor, actor, address: client.address };
     let result = caller.call(&call).await;
     match &result {
         Ok(_) if call.changes() => {
@@ -131,7 +131,7 @@ impl Management {
             Ok(Err(error)) => return Err(unauthorized(&error.to_string())),
             Err(_) => return Err(unauthorized("the signature could not be checked")),
         };
-        let refusal = match self.moderator.snapshot().state(&Right::Admin(event.pubkey)) {
+        let refusal = match self.rule_editor.snapshot().state(&Right::Admin(event.pubkey)) {
             Some(RightState::Active) => None,
             Some(RightState::Unconfirmed) => {
                 Some("the gateway was restored; its operator must run `access confirm`")

@@ -181,7 +181,7 @@ impl Session {
         filters: &[Filter],
     ) -> OptionFuture<BoxFuture<'static, Option<Reason>>> {
         let is_personal = |filter: &Filter| {
-            self.may_hide_personal(filter)
+            self.may_withhold_personal(filter)
                 && filter.kinds.iter().flatten().all(|kind| kinds::is_hidden_from_pages(*kind))
         };
         let query = || {
@@ -193,7 +193,7 @@ impl Session {
                 } else {
                     "these kinds are visible only to their author, and to the site that wrote them"
                 };
-                let hides = reader.hides_personal(filters, viewer).await.unwrap_or_default();
+                let hides = reader.withholds_personal(filters, viewer).await.unwrap_or_default();
                 hides.then(|| Reason::new(Prefix::AuthRequired, text))
             }
             .boxed()
@@ -201,7 +201,7 @@ impl Session {
         (self.scope == Scope::All && filters.iter().all(is_personal)).then(query).into()
     }
 
-    fn may_hide_personal(&self, filter: &Filter) -> bool {
+    fn may_withhold_personal(&self, filter: &Filter) -> bool {
         let viewer = self.viewer.load();
         (viewer.role() == Role::Page || viewer.is_visitor())
             && filter.kinds.iter().flatten().any(|kind| kinds::is_hidden_from_pages(*kind))
@@ -220,7 +220,7 @@ impl Session {
     pub(super) fn withholds(&self, filters: &[Filter]) -> bool {
         filters.iter().any(|filter| {
             names_messages(filter) && !self.viewer.load().reads_all_messages_in(filter)
-                || self.may_hide_personal(filter)
+                || self.may_withhold_personal(filter)
         })
     }
 

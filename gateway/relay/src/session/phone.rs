@@ -1,7 +1,7 @@
 //! Sessions on the port for phones. Nothing is served until an owner has authenticated (NIP-42); from then on
 //! the session is like that of a local client. A guest gets only the topic of the URL.
 //!
-//! Messages that arrive before AUTH are held briefly, because some clients (Damus) publish as soon as they
+//! Messages that arrive before AUTH wait briefly, because some clients (Damus) publish as soon as they
 //! connect, and give up after any `OK false`.
 
 use std::{sync::Arc, time::Duration};
@@ -23,8 +23,8 @@ use super::{Authenticated, ClientInfo, CompletedTask, Session, SessionEnd, open}
 use crate::{Relay, client_stream::ClientStream, metered_stream::Metered};
 
 /// Other clients authenticate only after `auth-required:`, and nostr-tools waits 4.4 seconds for an answer.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
-const MAX_HELD_MESSAGES: usize = 500;
+const PENDING_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_PENDING_MESSAGES: usize = 500;
 /// Leaves time to confirm in a signer app.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -52,7 +52,7 @@ pub(crate) async fn run_for_owner(
     session.closers = closers;
 
     let end = match admitted {
-        Ok(held) => session.serve_admitted(held).await,
+        Ok(pending) => session.serve_admitted(pending).await,
         Err(end) => {
             // An AUTH in flight must not take effect.
             session.in_flight.clear();
@@ -79,13 +79,13 @@ impl Session {
     async fn admit(&mut self) -> Result<Vec<Utf8Bytes>, SessionEnd> {
         self.challenge().await?;
         let mut refusal = Reason::new(Prefix::AuthRequired, OWNERS_ONLY);
-        let mut held: Vec<Utf8Bytes> = Vec::new();
-        // Set by the first held message. Once it has passed, messages are refused at once.
+        let mut pending: Vec<Utf8Bytes> = Vec::new();
+        // Set by the first pending message. Once it has passed, messages are refused at once.
         let mut deadline: Option<Instant> = None;
         loop {
             self.out.flush().await?;
             let next = self.out.socket.next();
-            let received = match deadline.filter(|_| !held.is_empty()) {
+            let received = match deadline.filter(|_| !pending.is_empty()) {
                 Some(deadline) => timeout_at(deadline, next).await.ok(),
                 None => Some(next.await),
             };
@@ -97,7 +97,7 @@ impl Session {
                     continue;
                 }
                 None => {
-                    self.refuse_held(&mut held, &refusal).await?;
+                    self.refuse_pending(&mut pending, &refusal).await?;
                     continue;
                 }
             };
@@ -109,15 +109,15 @@ impl Session {
                 // A client with several accounts may send the owner's AUTH after the others.
                 self.authenticate_phone(*event, &mut refusal).await?;
                 if self.viewer.load().is_served() {
-                    return Ok(held);
+                    return Ok(pending);
                 }
                 continue;
             }
-            deadline.get_or_insert_with(|| Instant::now() + HOLD_TIMEOUT);
-            held.push(text);
-            let bytes: usize = held.iter().map(|text| text.len()).sum();
-            if held.len() > MAX_HELD_MESSAGES || bytes > self.relay.config.max_message_bytes {
-                self.refuse_held(&mut held, &refusal).await?;
+            deadline.get_or_insert_with(|| Instant::now() + PENDING_TIMEOUT);
+            pending.push(text);
+            let bytes: usize = pending.iter().map(|text| text.len()).sum();
+            if pending.len() > MAX_PENDING_MESSAGES || bytes > self.relay.config.max_message_bytes {
+                self.refuse_pending(&mut pending, &refusal).await?;
             }
         }
     }
@@ -153,12 +153,12 @@ impl Session {
         self.authenticated(Authenticated { id, key }).await
     }
 
-    async fn refuse_held(
+    async fn refuse_pending(
         &mut self,
-        held: &mut Vec<Utf8Bytes>,
+        pending: &mut Vec<Utf8Bytes>,
         reason: &Reason,
     ) -> Result<(), SessionEnd> {
-        for text in std::mem::take(held) {
+        for text in std::mem::take(pending) {
             match client_message::parse(&text, self.relay.config.max_filters) {
                 Ok(ClientMessage::Close { .. } | ClientMessage::NegClose { .. }) => continue,
                 Ok(ClientMessage::Event(event)) => {
@@ -171,13 +171,13 @@ impl Session {
         Ok(())
     }
 
-    async fn serve_admitted(&mut self, held: Vec<Utf8Bytes>) -> SessionEnd {
+    async fn serve_admitted(&mut self, pending: Vec<Utf8Bytes>) -> SessionEnd {
         // Web pages keep their limits, as on this machine.
         if self.viewer.load().is_trusted() {
             self.rates = None;
         }
         self.enter_topic().await;
-        for text in held {
+        for text in pending {
             if let Err(end) = self.receive(Some(Ok(Message::Text(text)))).await {
                 return end;
             }

@@ -67,9 +67,9 @@ impl World {
             let right = Right::Site(name(topic), site.to_owned());
             core.rights.change(RightsChange::grant(right)).await.unwrap();
         }
-        let moderator = core.moderator(None);
+        let rule_editor = core.rule_editor(None);
         let commands =
-            Arc::new(Gateway::new(data_dir.path().to_owned(), &config, core.clone(), moderator));
+            Arc::new(Gateway::new(data_dir.path().to_owned(), &config, core.clone(), rule_editor));
         Self { core, commands, used: BTreeSet::new() }
     }
 

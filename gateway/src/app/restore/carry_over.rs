@@ -19,7 +19,7 @@ use anyhow::Context;
 use crate::{
     app::{Activity, GatewayCore, gateway_core::rejoin},
     config::Config,
-    files, gossip,
+    filesystem, gossip,
     pipeline::{SavedPrivateTopic, StoreError, TopicStore},
     protocol::{TopicName, private::epochs::Epochs},
     relay,
@@ -47,7 +47,7 @@ pub(super) fn schedule(data_dir: &Path, unpacked: &Path, previous_folder: &str) 
         Ok(_) => NO_FOLDER.to_owned(),
         Err(_) => previous_folder.to_owned(),
     };
-    files::write(&unpacked.join(MARKER), folder.as_bytes())
+    filesystem::write(&unpacked.join(MARKER), folder.as_bytes())
 }
 
 /// Finishes a restore, if there was one. Returns the private topics that wait for a confirmation. It can be
@@ -75,7 +75,7 @@ pub async fn carry_over(
     core.stop_pipeline().await;
     core.stop_store().await;
     let unconfirmed = unconfirmed.context("cannot finish the restore")?;
-    fs::remove_file(&marker).and_then(|()| files::flush_name(&marker))?;
+    fs::remove_file(&marker).and_then(|()| filesystem::flush_name(&marker))?;
     super::configuration::forget_placing(data_dir.path());
     Ok(unconfirmed)
 }

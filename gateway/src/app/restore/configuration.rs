@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow, ensure};
 use crate::{
     app::gateway_core::private_topics,
     config::{self, Config, ConfigFile, Flags, Loaded, Sources, portable, toml_file::TomlFile},
-    files,
+    filesystem,
     pipeline::rights::RestoredConfigs,
     secrets::{self, SecretsError, config::StoreChoice},
 };
@@ -79,7 +79,7 @@ async fn try_to_place(copy: &Path, sources: &Sources, data_dir: &Path) -> anyhow
     ensure!(!is_shared, "another gateway would use {shown} too; start this one with --config");
 
     drop_missing_keyring(copy, sources, data_dir).await?;
-    files::write(&data_dir.join(PLACED_MARKER), &[])?;
+    filesystem::write(&data_dir.join(PLACED_MARKER), &[])?;
     create(&target, copy).map_err(|error| anyhow!("cannot write {shown}: {error}"))?;
     Ok(Placed::Written)
 }
@@ -114,10 +114,10 @@ fn create(target: &Path, source: &Path) -> io::Result<()> {
 
     let mut draft = tempfile::NamedTempFile::new_in(folder)?;
     io::copy(&mut fs::File::open(source)?, &mut draft)?;
-    files::flush(draft.as_file())?;
-    files::give_to_owner_of(source, draft.path())?;
+    filesystem::flush(draft.as_file())?;
+    filesystem::give_to_owner_of(source, draft.path())?;
     draft.persist_noclobber(&target)?;
-    files::flush_name(&target)
+    filesystem::flush_name(&target)
 }
 
 /// Reads the rights in all configurations that restores have left in the data directory.

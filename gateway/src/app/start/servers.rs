@@ -115,7 +115,7 @@ impl Startup<'_> {
             owners: store.owners().clone(),
             rights: private.rights().clone(),
             rates: RateLimits::new(config.rates.clone()),
-            management: Management::new(self.moderator.clone()),
+            management: Management::new(self.rule_editor.clone()),
             page,
             moderation,
             search: config.storage.search,

@@ -58,7 +58,7 @@ fn file_system(data_dir: &Path) -> CheckResult {
 }
 
 fn free(path: &Path) -> io::Result<u64> {
-    crate::files::disk_usage(path).map(|disk| disk.free)
+    crate::filesystem::disk_usage(path).map(|disk| disk.free)
 }
 
 fn space(path: &Path) -> CheckResult {
@@ -123,7 +123,7 @@ fn try_write(data_dir: &Path) -> io::Result<Duration> {
         let mut file = File::create(&path)?;
         let started_at = Instant::now();
         file.write_all(&[0x5a; 4_096])?;
-        crate::files::flush(&file)?;
+        crate::filesystem::flush(&file)?;
         Ok(started_at.elapsed())
     })();
     match fs::remove_file(&path) {

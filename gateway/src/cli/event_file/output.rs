@@ -9,7 +9,7 @@ use std::{
 use tempfile::NamedTempFile;
 
 use super::compression::{Compression, Encoder};
-use crate::files;
+use crate::filesystem;
 
 pub struct EventOutput {
     encoder: Encoder<Box<dyn Write>>,
@@ -29,7 +29,7 @@ impl EventOutput {
         let (file, draft) = if path.exists() && !path.is_file() {
             (File::create(path)?, None)
         } else {
-            let path = std::path::absolute(files::real_path(path))?;
+            let path = std::path::absolute(filesystem::real_path(path))?;
             let folder = path.parent().unwrap_or(&path).canonicalize()?;
             let draft = NamedTempFile::with_prefix_in(".export-", folder)?;
             (draft.as_file().try_clone()?, Some((draft, path)))
@@ -44,8 +44,8 @@ impl EventOutput {
     pub fn finish(self) -> io::Result<()> {
         self.encoder.finish()?.flush()?;
         let Some((draft, path)) = self.draft else { return Ok(()) };
-        files::flush(draft.as_file())?;
+        filesystem::flush(draft.as_file())?;
         draft.persist(&path)?;
-        files::flush_name(&path)
+        filesystem::flush_name(&path)
     }
 }

@@ -76,7 +76,7 @@ pub(super) fn build_in(dir: &Path) -> Result<CommandOutput, CommandFailure> {
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension("wasm.new");
     fs::write(&draft, bytes)?;
-    crate::files::rename(&draft, path)
+    crate::filesystem::rename(&draft, path)
 }
 
 #[derive(Debug, PartialEq)]

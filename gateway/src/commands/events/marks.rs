@@ -203,7 +203,7 @@ impl Marks {
                 format!(",{}:null{public}", Value::from(format!("gateway_topics={topics}")))
             }
             // A held event is about to be shared. For the others, the event itself shows the audience.
-            Audience::Local(LocalReason::Held | LocalReason::Barred) => String::new(),
+            Audience::Local(LocalReason::NewAuthor | LocalReason::Barred) => String::new(),
             Audience::Parties if kinds::barred_for_good(event).is_some() => String::new(),
             Audience::Local(reason) if reason != LocalReason::Waiting => {
                 r#","local":true"#.to_owned()

@@ -74,7 +74,7 @@ impl Command for ShowSettings {
         let sources = reload.current_sources();
         let data_dir = absolute(&gateway.data_dir)?;
         let admins_name =
-            gateway.moderator()?.moderation.rules().relay.get("name").map(ToString::to_string);
+            gateway.rule_editor()?.moderation.rules().relay.get("name").map(ToString::to_string);
         let has_key_file = gateway.secrets()?.location() == SecretLocation::File;
 
         let read = move || {

@@ -63,7 +63,7 @@ impl Differences {
                 Refused => (Why::Refused, Some(RefusingRule::Limit)),
                 Evicted | EvictedStranger => (Why::OverBudget, None),
                 Removed => (Why::Removed, None),
-                Replaced | Deleted | Vanished => (Why::Obsolete, None),
+                Superseded | Deleted | Vanished => (Why::Obsolete, None),
             };
             all.insert(Difference { why, rule, plugin, events });
         }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::EditError;
-use crate::{files, permissions, plugins::package::manifest::read_bounded, text_encoding};
+use crate::{filesystem, permissions, plugins::package::manifest::read_bounded, text_encoding};
 
 const MAX_BYTES: u64 = 4 << 20;
 /// Any program that can read the folder can lock it, so the wait is limited.
@@ -32,7 +32,7 @@ impl StoredText {
         let unreadable = |error: io::Error| {
             EditError::Access(format!("cannot read {}: {error}", path.display()))
         };
-        let real = files::real_path(&std::path::absolute(path).map_err(unreadable)?);
+        let real = filesystem::real_path(&std::path::absolute(path).map_err(unreadable)?);
         let lock = real.parent().and_then(lock_folder);
         let bytes = read(&real).map_err(unreadable)?;
         let text = text_encoding::decode(bytes.as_deref().unwrap_or_default())
@@ -72,13 +72,13 @@ impl StoredText {
             Some(old) => copy_access(old, draft.as_file())?,
             None => inherit_access(folder, draft.as_file(), draft.path())?,
         }
-        files::flush(draft.as_file())?;
+        filesystem::flush(draft.as_file())?;
         // Editors do not take the lock.
         if read(&self.path)? != self.bytes {
             return Err(io::Error::other("another program has just changed it; try again"));
         }
         draft.persist(&self.path).map_err(|failure| failure.error)?;
-        files::flush_name(&self.path)
+        filesystem::flush_name(&self.path)
     }
 }
 
@@ -140,7 +140,7 @@ fn inherit_access(folder: &Path, file: &File, path: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let readers = fs::metadata(folder)?.permissions().mode() & 0o044;
     file.set_permissions(fs::Permissions::from_mode(0o600 | readers))?;
-    files::give_to_owner_of(folder, path)
+    filesystem::give_to_owner_of(folder, path)
 }
 
 #[cfg(not(unix))]

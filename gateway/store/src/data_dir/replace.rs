@@ -18,7 +18,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::traits::files::FOLDER;
-use nostr_gateway_sys::{clock::unix_now, files::rename};
+use nostr_gateway_sys::{clock::unix_now, filesystem::rename};
 
 use crate::database::sqlite;
 

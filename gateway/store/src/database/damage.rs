@@ -12,7 +12,7 @@ use std::{
 
 use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::{Event, compute_id};
-use nostr_gateway_sys::{files, permissions, tasks};
+use nostr_gateway_sys::{filesystem, permissions, tasks};
 use rusqlite::{Connection, ErrorCode, InterruptHandle};
 
 use super::{open, sqlite};
@@ -79,7 +79,7 @@ pub(crate) fn preserve_log(database: &Path) -> Option<()> {
     }
     let folder = data_dir.join(unused_name(data_dir, DAMAGED_LOG));
     let copy = || {
-        if files::disk_usage(data_dir)?.free < 2 * sqlite::sizes(data_dir) {
+        if filesystem::disk_usage(data_dir)?.free < 2 * sqlite::sizes(data_dir) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         permissions::create_private_dir(&folder)?;

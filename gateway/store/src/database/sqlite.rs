@@ -13,10 +13,10 @@ use std::{
     time::Duration,
 };
 
-use nostr_gateway_sys::files::identity;
+use nostr_gateway_sys::filesystem::identity;
 use rusqlite::{Connection, OpenFlags, ffi};
 
-pub use nostr_gateway_sys::files::{flush, flush_folder};
+pub use nostr_gateway_sys::filesystem::{flush, flush_folder};
 
 /// How long the writer and the small tables wait for the lock of another program.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,7 +81,7 @@ pub fn log_of(connection: &Connection) -> PathBuf {
 /// The file that SQLite opens for a path, whether it exists or not. On Unix, SQLite follows links and keeps
 /// the companion files next to the real file; on Windows, next to the link.
 pub fn real_path(path: &Path) -> PathBuf {
-    if cfg!(unix) { nostr_gateway_sys::files::real_path(path) } else { path.to_owned() }
+    if cfg!(unix) { nostr_gateway_sys::filesystem::real_path(path) } else { path.to_owned() }
 }
 
 /// Appends a suffix to the last part of a path.

@@ -33,7 +33,7 @@ const LOCAL_REASONS: [LocalReason; 13] = {
         Old,
         CachingClient,
         NotOwner,
-        Held,
+        NewAuthor,
         Fetched,
         Group,
         Barred,

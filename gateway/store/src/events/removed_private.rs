@@ -27,7 +27,7 @@ pub(crate) fn add(
     // The new version decides for the address of a replaced event.
     let address = event
         .identifier()
-        .filter(|_| why != DiscardReason::Replaced && !kinds::is_list_or_profile(event.kind))
+        .filter(|_| why != DiscardReason::Superseded && !kinds::is_list_or_profile(event.kind))
         .map(|identifier| address_key(&event.pubkey, event.kind, identifier));
     let is_private =
         matches!(audience::of_row(connection, row)?, Audience::Private | Audience::Isolated)

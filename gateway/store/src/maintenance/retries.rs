@@ -10,7 +10,7 @@ use nostr_gateway_protocol::PublicKey;
 
 use super::{Maintenance, selection::Evictor};
 use crate::{
-    events::discarded::release::{Occasion, RETRY_BYTES, Refusal, release},
+    events::discarded::release::{DiscardedRow, Occasion, RETRY_BYTES, release},
     memory::bloom::prefix,
 };
 
@@ -26,7 +26,7 @@ pub(super) struct RetryQuota {
     of_known: u64,
 }
 
-fn is_requested(RetryRequest { plugin, filter }: &RetryRequest, row: &Refusal) -> bool {
+fn is_requested(RetryRequest { plugin, filter }: &RetryRequest, row: &DiscardedRow) -> bool {
     if row.plugin.as_ref() != Some(plugin) {
         return false;
     }
@@ -60,7 +60,7 @@ impl Maintenance {
         let follows = self.memory.budgets.authors().follows().borrow().clone();
         let is_known =
             |author| follows.known.binary_search_by_key(&author, |key| prefix(&key.0)).is_ok();
-        let is_selected = |row: &Refusal| {
+        let is_selected = |row: &DiscardedRow| {
             let used = if row.author.is_some_and(is_known) {
                 &mut quota.of_known
             } else {
@@ -100,7 +100,7 @@ impl Maintenance {
     ) -> Result<(), StoreError> {
         let authors: HashSet<_> = authors.map(|key| Some(prefix(&key.0))).collect();
         if !authors.is_empty() && !self.is_stopped() {
-            let is_selected = |row: &Refusal| authors.contains(&row.author);
+            let is_selected = |row: &DiscardedRow| authors.contains(&row.author);
             release(&self.database, &self.writes, Occasion::Known, "step > 0", is_selected)?;
         }
         Ok(())

@@ -102,7 +102,7 @@ impl MemoryIndex {
         rebuilding: &Rebuilding,
         stopped: impl Fn() -> bool,
     ) -> rusqlite::Result<()> {
-        for sql in [DELETED_IDS, HELD_IDS] {
+        for sql in [DELETED_IDS, STORED_IDS] {
             each_prefix(connection, sql, &stopped, |id| self.ids.insert(id))?;
         }
         let mut removed = connection.prepare(discarded::REMOVED_IDS)?;
@@ -244,7 +244,7 @@ pub(super) fn author_number(
 
 const DELETED_IDS: &str = "SELECT id FROM deleted_ids WHERE id > ?1 ORDER BY id LIMIT ?2";
 /// A covering index: no event row is read.
-pub(super) const HELD_IDS: &str = "SELECT substr(id, 1, 8) FROM events INDEXED BY events_by_id \
+pub(super) const STORED_IDS: &str = "SELECT substr(id, 1, 8) FROM events INDEXED BY events_by_id \
      WHERE substr(id, 1, 8) > ?1 ORDER BY substr(id, 1, 8) LIMIT ?2";
 const VANISHED: &str = "SELECT pubkey FROM vanished WHERE pubkey > ?1 ORDER BY pubkey LIMIT ?2";
 pub(super) const NEWEST: &str = "SELECT author, kind, max(created_at), count(*) \

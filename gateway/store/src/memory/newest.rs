@@ -93,7 +93,7 @@ pub(crate) enum Bound {
     /// No event is stored.
     Nothing,
     /// No event newer than this is stored; `count` is approximate.
-    Held {
+    Stored {
         newest: i64,
         count: u64,
     },
@@ -183,7 +183,7 @@ impl Bounds<'_> {
 fn bound(is_known: bool, stats: Option<&PairStats>) -> Bound {
     match stats {
         _ if !is_known => Bound::Unknown,
-        Some(stats) => Bound::Held { newest: stats.newest, count: u64::from(stats.count) },
+        Some(stats) => Bound::Stored { newest: stats.newest, count: u64::from(stats.count) },
         None => Bound::Nothing,
     }
 }
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(newest.read().total(), None);
         newest.finish_rebuild();
         assert_eq!(bounds(&newest, 1), [(1, Bound::Nothing), (7, Bound::Nothing)]);
-        let expected = Bound::Held { newest: 20, count: 4 };
+        let expected = Bound::Stored { newest: 20, count: 4 };
         assert_eq!(bounds(&newest, 2), [(1, expected), (7, Bound::Nothing)]);
         assert_eq!((newest.read().total(), newest.read().of_kind(1)), (Some(4), expected));
     }

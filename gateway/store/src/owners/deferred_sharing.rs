@@ -149,7 +149,7 @@ impl Store {
         let changed = self.writes.change(move |connection, changed| {
             for (id, reason) in &ended {
                 if let Some(row) = event_rows::row_of(connection, id)?
-                    && let Audience::Local(LocalReason::Held | LocalReason::Waiting) =
+                    && let Audience::Local(LocalReason::NewAuthor | LocalReason::Waiting) =
                         audience::of_row(connection, row)?
                 {
                     audience::set(

@@ -224,7 +224,7 @@ impl<'q> Planner<'q> {
         let total = bounds.total();
         let mut add = |key, bound| match bound {
             Bound::Nothing => {}
-            Bound::Held { newest, count: stored } => {
+            Bound::Stored { newest, count: stored } => {
                 list.push((key, newest));
                 count += stored;
             }

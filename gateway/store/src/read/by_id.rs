@@ -40,7 +40,7 @@ impl Store {
                         found.push((cached.row(), cached.event().clone()));
                     }
                     Some(_) => {}
-                    None if self.may_hold(id) => unclear.push(*id),
+                    None if self.may_contain(id) => unclear.push(*id),
                     None => {}
                 }
             }
@@ -67,7 +67,7 @@ impl Store {
                 if guard.find(id).is_some_and(|cached| cached.is_in(&topic)) {
                     continue;
                 }
-                if self.may_hold(id) { &mut unclear } else { &mut missing }.push(*id);
+                if self.may_contain(id) { &mut unclear } else { &mut missing }.push(*id);
             }
         }
         if unclear.is_empty() {
@@ -84,7 +84,7 @@ impl Store {
         &self,
         mut ids: Vec<EventId>,
     ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
-        ids.retain(|id| self.may_hold(id));
+        ids.retain(|id| self.may_contain(id));
         if ids.is_empty() {
             return Box::pin(async { Ok(ids) });
         }
@@ -164,7 +164,7 @@ impl Store {
     }
 
     /// Returns false only if neither the event nor a tombstone of it is stored.
-    fn may_hold(&self, id: &EventId) -> bool {
+    fn may_contain(&self, id: &EventId) -> bool {
         self.memory.ids.may_contain(prefix(&id.0))
     }
 }

@@ -141,12 +141,12 @@ impl EventReader for Store {
         self.find_restricted(ids)
     }
 
-    fn hides_personal(
+    fn withholds_personal(
         &self,
         filters: Vec<Filter>,
         viewer: Arc<Viewer>,
     ) -> BoxFuture<'_, Result<bool, StoreError>> {
-        self.has_hidden_personal(filters, viewer)
+        self.has_withheld_personal(filters, viewer)
     }
 
     fn topic_ids(

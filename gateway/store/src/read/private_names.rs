@@ -100,7 +100,7 @@ impl PrivateNames {
         let mut statement = connection.prepare_cached(sql)?;
         let (mut rows, mut names) = (statement.query(values)?, HashSet::new());
         while let Some(row) = rows.next()? {
-            if hides_names(audience::decode(row.get(0)?, row.get(1)?))
+            if has_private_names(audience::decode(row.get(0)?, row.get(1)?))
                 && let Ok(event) = Event::parse(&row.get::<_, Box<str>>(2)?)
             {
                 add_names(&event, &mut names);
@@ -246,7 +246,7 @@ fn any_disclosable(events: Audiences<'_>) -> rusqlite::Result<bool> {
 }
 
 /// Whether the names in such an event are kept from neighbors.
-const fn hides_names(audience: Audience) -> bool {
+const fn has_private_names(audience: Audience) -> bool {
     match audience {
         Audience::Local(reason) => {
             reason.is_inherent() || matches!(reason, LocalReason::Waiting | LocalReason::Mirrored)
@@ -268,7 +268,7 @@ fn seen_in(events: Audiences<'_>) -> rusqlite::Result<Seen> {
         let Some((audience, _)) = events.next().transpose()? else { return Ok(seen) };
         match audience {
             Audience::Public => return Ok(Seen::Publicly),
-            audience if hides_names(audience) => seen = Seen::Privately,
+            audience if has_private_names(audience) => seen = Seen::Privately,
             _ => {}
         }
     }
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn drafts_groups_and_messages_hide_their_names() {
-        let hides = |value: i64| hides_names(audience::decode(value, 1));
+        let hides = |value: i64| has_private_names(audience::decode(value, 1));
         assert!([1, -1, -2, -3, -4, -10, -17, -19, -20].into_iter().all(hides));
         assert!(![0, 2, -13, -16].into_iter().any(hides));
     }

@@ -12,7 +12,7 @@ use crate::{
     events::{accounts, audience, event_rows},
 };
 
-/// Limits of [`Store::has_hidden_personal`]: rows for each kind and author, and such pairs.
+/// Limits of [`Store::has_withheld_personal`]: rows for each kind and author, and such pairs.
 const MAX_ROWS: i64 = 200;
 const MAX_PAIRS: usize = 50;
 
@@ -56,8 +56,8 @@ impl Store {
         })
     }
 
-    /// See [`nostr_gateway_pipeline::EventReader::hides_personal`].
-    pub(crate) fn has_hidden_personal(
+    /// See [`nostr_gateway_pipeline::EventReader::withholds_personal`].
+    pub(crate) fn has_withheld_personal(
         &self,
         filters: Vec<Filter>,
         viewer: Arc<Viewer>,

@@ -9,7 +9,7 @@ use std::{
 
 use nostr_gateway_pipeline::event::refusals::{Cause, Refusal};
 use nostr_gateway_protocol::{EventId, PublicKey};
-use nostr_gateway_sys::files;
+use nostr_gateway_sys::filesystem;
 use rusqlite::{Connection, Row, params};
 
 use super::bursts::Tier;
@@ -183,7 +183,7 @@ impl Database {
             Some(open) => open,
             None => {
                 let connection = Connection::open(&self.path)?;
-                files::give_to_owner_of(&self.data_dir, &self.path)?;
+                filesystem::give_to_owner_of(&self.data_dir, &self.path)?;
                 OpenDatabase::new(connection)?
             }
         };

@@ -6,7 +6,7 @@ use std::{collections::HashSet, fs, io, path::Path};
 
 use nostr_gateway_pipeline::traits::files::{FOLDER, FileHash};
 use nostr_gateway_protocol::hex;
-use nostr_gateway_sys::files::rename;
+use nostr_gateway_sys::filesystem::rename;
 use rusqlite::Connection;
 
 use crate::backup::{topic_files, topic_files::ListedFile};

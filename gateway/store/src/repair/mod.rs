@@ -150,7 +150,7 @@ async fn build(
     let damaged_tables = Vec::from_iter(damaged.await?);
     open::migrate_to(&path, current).await?;
     let was_migrated = version.is_some_and(|version| version < current);
-    let reconcile::Outcome { events, made_private, lost_private_topics, is_sending_in_doubt } =
+    let reconcile::RepairSummary { events, made_private, lost_private_topics, is_sending_in_doubt } =
         edit(&path, move |database| reconcile::run(database, was_migrated)).await?;
     let lost_events =
         stored.map(|stored| stored.saturating_sub(events)).filter(|lost| *lost > 0 || is_log_whole);

@@ -24,7 +24,7 @@ const SENDING_IN_DOUBT: &str = "SELECT 1 FROM repair_damaged WHERE name IN \
     AND EXISTS (SELECT 1 FROM upstream_up UNION ALL SELECT 1 FROM upstream_records)";
 
 /// What the new database holds.
-pub(super) struct Outcome {
+pub(super) struct RepairSummary {
     pub events: u64,
     pub made_private: u64,
     pub lost_private_topics: Vec<String>,
@@ -32,7 +32,10 @@ pub(super) struct Outcome {
 }
 
 /// `was_migrated` means that the damaged database had an earlier schema.
-pub(super) fn run(database: &mut Connection, was_migrated: bool) -> rusqlite::Result<Outcome> {
+pub(super) fn run(
+    database: &mut Connection,
+    was_migrated: bool,
+) -> rusqlite::Result<RepairSummary> {
     let transaction = database.transaction()?;
     if was_migrated {
         // Earlier versions saved in the origin that an event was local.
@@ -58,7 +61,7 @@ pub(super) fn run(database: &mut Connection, was_migrated: bool) -> rusqlite::Re
         .query_map([], |row| row.get(0))?
         .collect::<rusqlite::Result<_>>()?;
     let events = totals::total(database, WHOLE_STORE, |_| true)?.events;
-    Ok(Outcome {
+    Ok(RepairSummary {
         events,
         made_private: made_private.unsigned_abs(),
         lost_private_topics,

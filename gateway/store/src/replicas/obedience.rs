@@ -145,7 +145,7 @@ fn withdraw(
     }
 
     if cause == decisions::REPLACED {
-        return remove::remove_row(connection, changed, row, DiscardReason::Replaced).map(drop);
+        return remove::remove_row(connection, changed, row, DiscardReason::Superseded).map(drop);
     }
 
     // This gateway refuses the ban of an owner, and so its effects.

@@ -92,7 +92,7 @@ pub(super) fn apply(
             continue;
         }
 
-        let why = if is_deleted { DiscardReason::Deleted } else { DiscardReason::Replaced };
+        let why = if is_deleted { DiscardReason::Deleted } else { DiscardReason::Superseded };
         if is_deleted {
             deletion_targets::remember(connection, row, &event, created_at)?;
         }

@@ -95,7 +95,7 @@ async fn a_local_copy_counts_as_private_once_another_replica_has_told_so() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (member, outsider) = (open_replica(&dirs[0]).await, open_replica(&dirs[1]).await);
 
-    for reason in [LocalReason::Held, LocalReason::Waiting, LocalReason::Old] {
+    for reason in [LocalReason::NewAuthor, LocalReason::Waiting, LocalReason::Old] {
         let note = Author::new(1).verified(10, 1, &[], &format!("{reason:?}"));
         write_for(&outsider, &note, Audience::Local(reason)).await;
         write_as(&member, &note, &["family"], true).await;

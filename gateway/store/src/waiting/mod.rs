@@ -91,7 +91,7 @@ const QUEUES: [Queue; 4] = [
                 return Ok(Wait::Answer(awaited));
             }
             Ok(match audience::decode(row.get("audience")?, 1) {
-                Audience::Local(LocalReason::Held) => Wait::NewAuthor,
+                Audience::Local(LocalReason::NewAuthor) => Wait::NewAuthor,
                 _ => Wait::PrivateCopy,
             })
         },

@@ -51,7 +51,7 @@ pub(super) enum WriteResult {
 }
 
 /// State of the writer that spans transactions.
-pub(super) struct Writer<'m> {
+pub(super) struct Committer<'m> {
     pub memory: &'m MemoryIndex,
     pub recent_log: &'m RecentLog,
     pub topics: NameIds,
@@ -74,7 +74,7 @@ pub(super) struct Commit {
     pub last_events: LastEvents,
 }
 
-impl Writer<'_> {
+impl Committer<'_> {
     /// Commits a group. After its last command, `more` can add another one.
     pub fn commit(
         &mut self,
@@ -286,12 +286,12 @@ impl Writer<'_> {
             list_versions::save(connection, event)?;
         }
         if stored.iter().any(supersedes) {
-            self.record_discarded(connection, write, DiscardReason::Replaced)?;
+            self.record_discarded(connection, write, DiscardReason::Superseded)?;
             return Ok(WriteOutcome::Superseded);
         }
         let expired_in = expired_versions::newer_scopes(connection, event)?;
         if versions::covers(&expired_in, placement) {
-            self.record_discarded(connection, write, DiscardReason::Replaced)?;
+            self.record_discarded(connection, write, DiscardReason::Superseded)?;
             return Ok(WriteOutcome::SupersededByExpired);
         }
 
@@ -394,7 +394,7 @@ impl Writer<'_> {
                 continue;
             }
             replaces_kept |= accounts::of_row(connection, older.row)?.is_none();
-            remove::remove_row(connection, &self.changed, older.row, DiscardReason::Replaced)?;
+            remove::remove_row(connection, &self.changed, older.row, DiscardReason::Superseded)?;
         }
         Ok(replaces_kept)
     }

@@ -111,7 +111,7 @@ impl DiskSpace {
     /// Releases the reserve if there is too little space to open the database. Must be called before that.
     pub fn open(database: &Path, on_disk: DurableSeq) -> Self {
         // SQLite follows links and keeps its other files next to the real one.
-        let database = nostr_gateway_sys::files::real_path(
+        let database = nostr_gateway_sys::filesystem::real_path(
             &std::path::absolute(database).unwrap_or(database.into()),
         );
         let mut file = database.clone().into_os_string();
@@ -307,7 +307,7 @@ fn reserve_of(total: u64) -> u64 {
 
 /// Total and free bytes of a file system. Both are unlimited if the system does not report them.
 fn space(folder: &Path) -> (u64, u64) {
-    match nostr_gateway_sys::files::disk_usage(folder) {
+    match nostr_gateway_sys::filesystem::disk_usage(folder) {
         Ok(disk) if disk.size > 0 => (disk.size, disk.free),
         _ => (u64::MAX, u64::MAX),
     }
@@ -335,7 +335,7 @@ fn write_blocks(mut file: &File, from: u64, to: u64) -> io::Result<()> {
         let length = usize::try_from(to - at).unwrap_or(BLOCK.len()).min(BLOCK.len());
         file.write_all(BLOCK.get(..length).unwrap_or(&BLOCK))?;
     }
-    nostr_gateway_sys::files::flush(file)
+    nostr_gateway_sys::filesystem::flush(file)
 }
 
 #[derive(Default)]

@@ -14,7 +14,7 @@ const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Cause {
+pub(crate) enum OutageKind {
     DiskFull = 1,
     /// The last commit failed for another reason.
     Failure = 2,
@@ -25,19 +25,19 @@ pub(crate) enum Cause {
 pub(crate) struct Failing(AtomicU8);
 
 impl Failing {
-    fn set(&self, cause: Option<Cause>) {
+    fn set(&self, cause: Option<OutageKind>) {
         self.0.store(cause.map_or(0, |cause| cause as u8), Ordering::Relaxed);
     }
 
     pub fn is_disk_full(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == Cause::DiskFull as u8
+        self.0.load(Ordering::Relaxed) == OutageKind::DiskFull as u8
     }
 
-    pub fn cause(&self) -> Option<Cause> {
+    pub fn cause(&self) -> Option<OutageKind> {
         match self.0.load(Ordering::Relaxed) {
             0 => None,
-            _ if self.is_disk_full() => Some(Cause::DiskFull),
-            _ => Some(Cause::Failure),
+            _ if self.is_disk_full() => Some(OutageKind::DiskFull),
+            _ => Some(OutageKind::Failure),
         }
     }
 }
@@ -49,7 +49,7 @@ pub(crate) struct Outage<'f> {
 }
 
 struct Current {
-    cause: Cause,
+    cause: OutageKind,
     since: Instant,
     refused: u64,
     last_summary: Instant,
@@ -62,7 +62,7 @@ impl<'f> Outage<'f> {
     }
 
     /// Records a failed write. Only the first failure of each cause is logged.
-    pub fn failed(&mut self, cause: Cause, error: &dyn Display) {
+    pub fn failed(&mut self, cause: OutageKind, error: &dyn Display) {
         let now = Instant::now();
         let next_attempt = now + RETRY_INTERVAL;
         match &mut self.current {
@@ -78,10 +78,10 @@ impl<'f> Outage<'f> {
             }
         }
         match cause {
-            Cause::DiskFull => {
+            OutageKind::DiskFull => {
                 tracing::error!(%error, "disk full; events are refused until there is room");
             }
-            Cause::Failure => tracing::error!(%error, "events cannot be stored"),
+            OutageKind::Failure => tracing::error!(%error, "events cannot be stored"),
         }
         self.failing.set(Some(cause));
     }
@@ -109,7 +109,7 @@ impl<'f> Outage<'f> {
     }
 
     pub fn is_disk_full(&self) -> bool {
-        self.current.as_ref().is_some_and(|current| current.cause == Cause::DiskFull)
+        self.current.as_ref().is_some_and(|current| current.cause == OutageKind::DiskFull)
     }
 
     /// When the writer retries by itself; `None` without an outage.
@@ -135,13 +135,13 @@ mod tests {
         let mut outage = Outage::new(&failing);
         assert_eq!((failing.cause(), outage.next_attempt()), (None, None));
         outage.refused(1);
-        outage.failed(Cause::Failure, &"no");
-        assert!(failing.cause() == Some(Cause::Failure) && !outage.is_disk_full());
+        outage.failed(OutageKind::Failure, &"no");
+        assert!(failing.cause() == Some(OutageKind::Failure) && !outage.is_disk_full());
         assert!(outage.next_attempt().unwrap() > Instant::now());
-        outage.failed(Cause::DiskFull, &"full");
-        outage.failed(Cause::DiskFull, &"full");
+        outage.failed(OutageKind::DiskFull, &"full");
+        outage.failed(OutageKind::DiskFull, &"full");
         assert!(failing.is_disk_full() && outage.is_disk_full());
-        assert_eq!(failing.cause(), Some(Cause::DiskFull));
+        assert_eq!(failing.cause(), Some(OutageKind::DiskFull));
         outage.refused(3);
         assert_eq!(outage.current.as_ref().unwrap().refused, 3);
         outage.retry_now();

@@ -68,7 +68,7 @@ pub(crate) fn remove_row(
         discarded::add_removed(connection, &event)?;
     }
 
-    let is_routine = matches!(why, DiscardReason::Replaced | DiscardReason::Evicted);
+    let is_routine = matches!(why, DiscardReason::Superseded | DiscardReason::Evicted);
     let mut leave = connection.prepare_cached(
         "DELETE FROM memberships WHERE topic IN (SELECT topic FROM topics) \
          AND created_at = ?1 AND event = ?2 RETURNING topic",
@@ -107,7 +107,8 @@ pub(crate) fn remove_row(
     if !is_routine && !kinds::is_for_parties_only(event.kind) {
         changed.has_withdrawn.set(true);
     }
-    if !matches!(why, DiscardReason::Replaced | DiscardReason::Deleted | DiscardReason::Vanished) {
+    if !matches!(why, DiscardReason::Superseded | DiscardReason::Deleted | DiscardReason::Vanished)
+    {
         changed.authors_of_removed.borrow_mut().push(event.pubkey);
     }
     Ok(true)
@@ -121,7 +122,7 @@ fn decision_for_replicas(
 ) -> Option<(DecisionList, String)> {
     match why {
         DiscardReason::Banned => Some((DecisionList::Withdrawn, String::new())),
-        DiscardReason::Replaced if replicas::removed_versions::has_long_identifier(event) => {
+        DiscardReason::Superseded if replicas::removed_versions::has_long_identifier(event) => {
             Some((DecisionList::Withdrawn, replicas::decisions::REPLACED.to_owned()))
         }
         DiscardReason::Deleted | DiscardReason::Vanished if changed.is_request_private.get() => {

@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Instant};
 
 use super::{
-    commit::{WriteResult, Writer},
+    commit::{Committer, WriteResult},
     disk_space::{self, DiskSpace},
     group_commit::GroupCommit,
     name_ids::NameIds,
-    outage::{Cause, Failing, Outage},
+    outage::{Failing, Outage, OutageKind},
     page_cache::PageCache,
     queue::{Answer, WriteCommand},
     wal_batch::WalBatcher,
@@ -43,7 +43,7 @@ pub(crate) fn run(
     queue: &Receiver<WriteCommand>,
     shared: &Shared,
 ) {
-    let mut writer = Writer {
+    let mut writer = Committer {
         memory: &shared.memory,
         recent_log: &shared.recent_log,
         topics: NameIds::topics(),
@@ -61,7 +61,7 @@ pub(crate) fn run(
     let mut cache = PageCache::default();
     let mut outage = Outage::new(&shared.failing);
     if !space.recover(&connection) {
-        outage.failed(Cause::DiskFull, &LITTLE_SPACE);
+        outage.failed(OutageKind::DiskFull, &LITTLE_SPACE);
     }
     loop {
         // During an outage, the retry flushes.
@@ -75,7 +75,7 @@ pub(crate) fn run(
                 writer.store(&mut connection, disk, shared, &mut vec![trial()], |_| None)
             } else {
                 Err(Failure {
-                    cause: Cause::DiskFull,
+                    cause: OutageKind::DiskFull,
                     why: StoreError::Other(LITTLE_SPACE.to_owned()),
                 })
             };
@@ -100,7 +100,7 @@ pub(crate) fn run(
         groups.next_group(first, queue, &mut group);
         let bytes = group.iter().map(event_bytes).sum();
         if !outage.is_disk_full() && !space.has_room_for(bytes, &connection) {
-            outage.failed(Cause::DiskFull, &LITTLE_SPACE);
+            outage.failed(OutageKind::DiskFull, &LITTLE_SPACE);
         }
         if !outage.is_disk_full() {
             let more = |group: &[WriteCommand]| groups.extend(queue, group);
@@ -126,8 +126,8 @@ pub(crate) fn run(
                     }
                     space.stored(bytes, &connection, &shared.memory.budgets);
                 }
-                Err(Failure { cause: Cause::DiskFull, why }) => {
-                    outage.failed(Cause::DiskFull, &why);
+                Err(Failure { cause: OutageKind::DiskFull, why }) => {
+                    outage.failed(OutageKind::DiskFull, &why);
                 }
                 Err(Failure { cause, why }) => {
                     outage.failed(cause, &why);
@@ -199,13 +199,13 @@ const LITTLE_SPACE: &str = "the remaining space is reserved for deletions and th
 
 /// Why a group was not stored.
 struct Failure {
-    cause: Cause,
+    cause: OutageKind,
     why: StoreError,
 }
 
 impl From<Unsettled> for Failure {
     fn from(error: Unsettled) -> Self {
-        let cause = if error.is_disk_full() { Cause::DiskFull } else { Cause::Failure };
+        let cause = if error.is_disk_full() { OutageKind::DiskFull } else { OutageKind::Failure };
         let why = match error {
             Unsettled::Database(error) => error.into(),
             Unsettled::Disk(_) => StoreError::Other(error.to_string()),
@@ -246,7 +246,7 @@ fn may_delay_flush((command, result): (&WriteCommand, &WriteResult)) -> bool {
         && !matches!(result, WriteResult::Written(WriteOutcome::AddedToTopic(_)))
 }
 
-impl Writer<'_> {
+impl Committer<'_> {
     /// Commits a group, and syncs it to disk unless that may be delayed.
     fn store(
         &mut self,
@@ -306,7 +306,7 @@ impl Writer<'_> {
         for part in parts {
             let mut part = vec![part];
             let mut stored = self.store(connection, disk, shared, &mut part, |_| None);
-            if stored.as_ref().is_err_and(|failure| failure.cause == Cause::DiskFull) {
+            if stored.as_ref().is_err_and(|failure| failure.cause == OutageKind::DiskFull) {
                 space.release();
                 is_released = true;
                 stored = self.store(connection, disk, shared, &mut part, |_| None);

@@ -16,7 +16,7 @@ use tokio::net::windows::named_pipe::{
 };
 use windows_sys::Win32::Foundation::ERROR_PIPE_BUSY;
 
-use crate::{files, windows_security as security};
+use crate::{filesystem, windows_security as security};
 
 const FILE: &str = "control.pipe";
 const PREFIX: &str = r"\\.\pipe\nostr-gateway-";
@@ -42,7 +42,7 @@ impl ControlSocket {
         let name = format!("{PREFIX}{:032x}", rand::random::<u128>());
         let next = instance(&name, true)?;
         let path = data_dir.join(FILE);
-        files::replace(&path, |draft| {
+        filesystem::replace(&path, |draft| {
             let mut file = File::create(draft)?;
             file.write_all(name.as_bytes())?;
             Ok(file)

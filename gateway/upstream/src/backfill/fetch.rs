@@ -8,7 +8,7 @@ use nostr_gateway_protocol::{Event, EventId, Filter, id_set::Difference};
 use super::{Backfill, BackfillError, Failed, Listing, probes::including, query::query};
 use crate::{
     receive::{intake::IntakeBatch, relay_query::QueryPart},
-    relays::{Answer, Cause, Connection, Priority},
+    relays::{Answer, Connection, Priority, RequestFailure},
 };
 
 /// Ids that a relay may withhold, in addition to as many that it does send.
@@ -83,10 +83,11 @@ impl Delivery {
         match query(fetch, intake_batch, 0, takes_new).await?.answer {
             Answer::Complete { .. } => {}
             // The rest is requested again.
-            Answer::Partial(Cause::NoEose | Cause::Cut) if !received.is_empty() => {}
+            Answer::Partial(RequestFailure::NoEose | RequestFailure::Cut)
+                if !received.is_empty() => {}
             // Pages may have the events that the relay does give.
-            Answer::Partial(Cause::Closed(why) | Cause::Notice(why))
-            | Answer::Refused(Cause::Closed(why) | Cause::Notice(why)) => {
+            Answer::Partial(RequestFailure::Closed(why) | RequestFailure::Notice(why))
+            | Answer::Refused(RequestFailure::Closed(why) | RequestFailure::Notice(why)) => {
                 return Err(BackfillError::Compare(format!("a request by id was refused: {why}")));
             }
             Answer::Partial(cause) | Answer::Refused(cause) => return Err(cause.into()),

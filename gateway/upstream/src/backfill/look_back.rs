@@ -263,7 +263,7 @@ impl Backfill<'_> {
         Ok(())
     }
 
-    /// A guest has few requests, so its backfill takes in the six hours that end where the gap begins.
+    /// A secondary relay gets few requests, so its backfill takes in the six hours that end where the gap begins.
     /// Returns that span. Pass it to [`Self::finish_look_back`] when it is read.
     pub(super) async fn look_back_before(
         &self,
@@ -273,7 +273,9 @@ impl Backfill<'_> {
         let newest = self.backfill.change_look_back(wanted.part, |all| all.spans.last().copied());
         let Some(span) = newest else { return Ok(None) };
         let is_adjacent = span.until + 1 == gap.from && gap.from - span.from <= LOOK_BACK_S;
-        if is_adjacent && self.client.is_guest() && self.backfill.look_back_quota.left().await? > 0
+        if is_adjacent
+            && self.client.is_secondary()
+            && self.backfill.look_back_quota.left().await? > 0
         {
             Ok(Some(span))
         } else {

@@ -46,7 +46,7 @@ use reconcile::{Purpose, ReconcileOutcome};
 
 use super::{
     config::History,
-    relays::{Batch, Cause, Connection, NegError, RelayClientError},
+    relays::{Batch, Connection, NegError, RelayClientError, RequestFailure},
 };
 use crate::{
     receive::{
@@ -80,7 +80,7 @@ pub(super) async fn accept_crowded(
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackfillError {
     #[error(transparent)]
-    Unanswered(#[from] Cause),
+    Unanswered(#[from] RequestFailure),
     /// The relay's answers are unusable.
     #[error("{0}")]
     Misbehaved(String),
@@ -102,7 +102,11 @@ pub(super) enum BackfillError {
 impl BackfillError {
     /// Whether the cause is a rate limit or a read budget, which would have hit any request.
     pub const fn is_throttling(&self) -> bool {
-        matches!(self, Self::Unanswered(Cause::RateLimited(_) | Cause::Cut) | Self::RateLimited(_))
+        matches!(
+            self,
+            Self::Unanswered(RequestFailure::RateLimited(_) | RequestFailure::Cut)
+                | Self::RateLimited(_)
+        )
     }
 }
 

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     receive::intake::IntakeBatch,
-    relays::{Answer, Batch, Cause, Fetch, Priority},
+    relays::{Answer, Batch, Fetch, Priority, RequestFailure},
 };
 
 /// Page size for a relay that does not announce a limit.
@@ -34,7 +34,7 @@ pub(crate) struct PageProgress {
     /// Seconds with more events than the relay returns at once.
     pub cut_seconds: Vec<u64>,
     /// What the relay did wrong.
-    pub problem: Option<Cause>,
+    pub problem: Option<RequestFailure>,
     pub is_last: bool,
 }
 
@@ -108,7 +108,7 @@ impl<'r> Pager<'r> {
 
                 // A read budget is among the relay's limits, and no fault.
                 if let Answer::Partial(cause) = &reply.answer
-                    && *cause != Cause::Cut
+                    && *cause != RequestFailure::Cut
                 {
                     progress.problem = Some(cause.clone());
                 }
@@ -133,7 +133,7 @@ impl<'r> Pager<'r> {
                 usual: max_events.map_or(PAGE, |max| max.min(MAX_PAGE)),
                 largest: max_events.map_or(MAX_CROWDED_PAGE, |max| max.min(MAX_CROWDED_PAGE)),
                 filters: filters_per_request(client, &piece),
-                is_sparing: client.is_guest(),
+                is_sparing: client.is_secondary(),
                 longest_earlier_page: client.longest_page(),
             };
             Plan::new(piece, self.span, limits, unix_now())

@@ -20,7 +20,7 @@ use super::{
     probes::{self, MAX_PARTS, MIN_CAP, contains, second},
     query::Reply,
 };
-use crate::relays::{Answer as RelayAnswer, Cause, MAX_EVIDENCE_BYTES};
+use crate::relays::{Answer as RelayAnswer, MAX_EVIDENCE_BYTES, RequestFailure};
 
 /// One of this many pages is sampled, starting with the first.
 const SAMPLE_INTERVAL: u64 = 32;
@@ -213,7 +213,7 @@ impl Plan {
     pub fn advance(&mut self, reply: &Reply) -> Result<(), BackfillError> {
         let Some(task) = self.tasks.pop() else { return Ok(()) };
         let mut answer = std::mem::take(&mut self.answer);
-        if reply.answer == RelayAnswer::Partial(Cause::Cut) {
+        if reply.answer == RelayAnswer::Partial(RequestFailure::Cut) {
             answer.drop_doubtful();
         }
 
@@ -450,13 +450,13 @@ impl Plan {
 }
 
 /// Whether the plan still finds all events after an answer that may lack some.
-fn can_go_on(task: Task, answer: &Answer, cause: &Cause) -> bool {
+fn can_go_on(task: Task, answer: &Answer, cause: &RequestFailure) -> bool {
     match task.step {
         // The next page begins where this one has ended.
         Step::Page { .. } => {
             !answer.fresh.is_empty() && !answer.times.is_empty() && task.span.from < task.span.until
         }
-        Step::Sample { .. } => cause.is_forbidden() || *cause == Cause::NoEose,
+        Step::Sample { .. } => cause.is_forbidden() || *cause == RequestFailure::NoEose,
         // Probes have other shapes than the filter, and a relay may have a rule against one.
         Step::Check { .. } | Step::Recount { .. } | Step::Measure => cause.is_forbidden(),
     }
@@ -510,7 +510,10 @@ mod tests {
     fn a_check_without_a_whole_answer_proves_nothing() {
         let mut plan = plan("{}", false);
         plan.advance(&whole(false)).unwrap();
-        let stalled = Reply { answer: RelayAnswer::Partial(Cause::NoEose), mismatched: 0 };
-        assert!(matches!(plan.advance(&stalled), Err(BackfillError::Unanswered(Cause::NoEose))));
+        let stalled = Reply { answer: RelayAnswer::Partial(RequestFailure::NoEose), mismatched: 0 };
+        assert!(matches!(
+            plan.advance(&stalled),
+            Err(BackfillError::Unanswered(RequestFailure::NoEose))
+        ));
     }
 }

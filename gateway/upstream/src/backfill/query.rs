@@ -9,8 +9,8 @@ use crate::{
 
 /// Variants of a filter in a request that checks a result.
 const MAX_PROBES: usize = 10;
-/// The same for a guest, whose filters are counted.
-const MAX_GUEST_PROBES: usize = 2;
+/// The same at a secondary relay, where filters are counted.
+const MAX_SECONDARY_PROBES: usize = 2;
 
 /// How a relay answered a query.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct Reply {
 
 /// How many variants of this filter are sent in one request.
 pub(super) fn filters_per_request(client: &Connection, filter: &Filter) -> usize {
-    let max = if client.is_guest() { MAX_GUEST_PROBES } else { MAX_PROBES };
+    let max = if client.is_secondary() { MAX_SECONDARY_PROBES } else { MAX_PROBES };
     client.limits().variants_per_request(filter).min(max)
 }
 

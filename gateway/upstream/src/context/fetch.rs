@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     backfill::{BackfillError, MIN_CAP, Pager, Reply},
-    relays::{Answer, Cause, Fetched, Priority},
+    relays::{Answer, Fetched, Priority, RequestFailure},
 };
 
 /// Limit on the event JSON of one response that is kept in memory. A longer response is treated as cut.
@@ -167,7 +167,7 @@ impl Session<'_> {
             received.events.iter().flat_map(context::names).map(Want::Event).collect();
         let has_all = wants.iter().all(|want| met.contains(want));
         let is_complete = has_all || answer == Answer::Complete { is_exhaustive: true };
-        let exceeds_budget = answer == Answer::Partial(Cause::Cut) && count > 0;
+        let exceeds_budget = answer == Answer::Partial(RequestFailure::Cut) && count > 0;
         let is_cut = received.bytes > MAX_RESPONSE_BYTES
             || (count >= longest || exceeds_budget) && !is_complete;
         authors.extend(self.admit_received(received, wants).await?);
@@ -184,14 +184,14 @@ impl Session<'_> {
     }
 
     /// Records a request that got no complete response. Fails if further requests would get none either.
-    fn unanswered(&self, cause: Cause) -> Result<(), BackfillError> {
-        if cause == Cause::Cut {
+    fn unanswered(&self, cause: RequestFailure) -> Result<(), BackfillError> {
+        if cause == RequestFailure::Cut {
             return Err(cause.into());
         }
 
         self.fail(Failure::Unanswered(cause.clone()));
         match cause {
-            Cause::Silent(_) | Cause::RateLimited(_) => Err(cause.into()),
+            RequestFailure::Silent(_) | RequestFailure::RateLimited(_) => Err(cause.into()),
             _ => Ok(()),
         }
     }

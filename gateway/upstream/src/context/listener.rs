@@ -10,7 +10,7 @@ use super::{Note, live::OVERLAP_EVENTS, session::Session};
 use crate::{
     backfill::BackfillError,
     receive::relay_query::is_broad,
-    relays::{Cause, Diagnosis, Reply, Subscription},
+    relays::{Diagnosis, Reply, RequestFailure, Subscription},
 };
 
 const MAX_BATCH: usize = 256;
@@ -20,8 +20,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(900);
 const POLL_AFTER: u32 = 3;
 /// The subscriptions that a relay is assumed to allow, until it shows a limit.
 const USUAL_SUBSCRIPTIONS: usize = 8;
-/// A subscription without events for this long is replaced, because the relay may have lost it. A guest has too many
-/// relays for that, and waits for its next session.
+/// A subscription without events for this long is replaced, because the relay may have lost it. Secondary relays are too
+/// many for that, and wait for their next session.
 const MAX_SILENCE: Duration = Duration::from_secs(300);
 
 struct Open {
@@ -33,12 +33,12 @@ struct Open {
     newest: u64,
     /// The same for the quiet subscription that it replaces.
     newest_before: Option<u64>,
-    /// When it is replaced, unless an event comes first. `None` for a guest.
+    /// When it is replaced, unless an event comes first. `None` at a secondary relay.
     renew_at: Option<Instant>,
     /// It stays open only until its successors are live.
     is_replaced: bool,
     /// Why it has ended.
-    refusal: Option<Cause>,
+    refusal: Option<RequestFailure>,
 }
 
 impl Open {
@@ -215,7 +215,7 @@ impl Listener<'_, '_> {
                 has_events: false,
                 newest: 0,
                 newest_before,
-                renew_at: (!client.is_guest()).then(|| Instant::now() + MAX_SILENCE),
+                renew_at: (!client.is_secondary()).then(|| Instant::now() + MAX_SILENCE),
                 is_replaced: false,
                 refusal: None,
             });
@@ -230,7 +230,7 @@ impl Listener<'_, '_> {
         self.session.subscribed.send_replace(u64::MAX);
         // Those that have ended together count once.
         self.open.retain(|open| open.refusal.is_none() && !open.is_replaced);
-        if let Some(cause @ (Cause::Closed(_) | Cause::Notice(_))) = refusal
+        if let Some(cause @ (RequestFailure::Closed(_) | RequestFailure::Notice(_))) = refusal
             && !is_live
         {
             let mut diagnosing = std::pin::pin!(client.diagnose(subscription, cause));

@@ -19,7 +19,7 @@ use super::{RelayContext, watched::Watched};
 use crate::{
     backfill::BackfillError,
     receive::UpstreamRelay,
-    relays::{Batch, Cause, Connection},
+    relays::{Batch, Connection, RequestFailure},
 };
 
 /// What a filter for a want looks like: events or answers, by id or by address.
@@ -47,7 +47,7 @@ pub(super) enum Failure {
     #[error("some events could not be stored; retrying")]
     NotStored,
     #[error(transparent)]
-    Unanswered(Cause),
+    Unanswered(RequestFailure),
 }
 
 pub(super) struct Session<'r> {

@@ -10,7 +10,7 @@ use super::{RelayContext, session::Session};
 use crate::{
     backfill::BackfillError,
     receive::{MAX_QUIET_CUTS, UpstreamRelay},
-    relays::{Cause, Connection, Purpose},
+    relays::{Connection, Purpose, RequestFailure},
 };
 
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ impl RelayContext {
     /// Runs beside the relay's main connection.
     pub(crate) async fn run(&self, relay: &UpstreamRelay, main: &Connection) -> Infallible {
         if self.stream.is_following() {
-            // A guest has few requests, and the notes themselves matter most.
+            // A secondary relay gets few requests, and the notes themselves matter most.
             let until = Instant::now() + MAX_BACKFILL_WAIT;
             while relay.is_backfilling() && Instant::now() < until {
                 sleep(BACKFILL_CHECK_INTERVAL).await;
@@ -40,7 +40,7 @@ impl RelayContext {
             let result = Box::pin(self.run_session(relay, main, &mut own, &mut failures)).await;
             self.pending.lock().has_work = true;
             if let Err(error) = result {
-                let is_cut = matches!(error, BackfillError::Unanswered(Cause::Cut));
+                let is_cut = matches!(error, BackfillError::Unanswered(RequestFailure::Cut));
                 if !is_cut || failures >= MAX_QUIET_CUTS {
                     self.report_problem(relay, error.to_string());
                 }

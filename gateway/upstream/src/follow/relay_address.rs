@@ -26,7 +26,7 @@ const LOCAL_DOMAINS: &[&str] = &[
 ];
 
 /// Networks that need a proxy of their own.
-const HIDDEN_DOMAINS: &[&str] = &["onion", "i2p"];
+const ONION_DOMAINS: &[&str] = &["onion", "i2p"];
 
 /// A validated relay URL in its normal form: equal addresses are the same relay. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -43,7 +43,7 @@ pub enum AddressRefusal {
     /// It leads into a private network or to this machine.
     Private,
     /// An `.onion` or `.i2p` name.
-    Hidden,
+    Onion,
     /// A port of services other than the web.
     Port,
     /// It is this gateway.
@@ -58,7 +58,7 @@ impl AddressRefusal {
             Self::Malformed => "no relay URL",
             Self::Credentials => "with credentials",
             Self::Private => "private address",
-            Self::Hidden => "hidden service",
+            Self::Onion => "hidden service",
             Self::Port => "port of another service",
             Self::Own => "this gateway itself",
         }
@@ -71,7 +71,7 @@ pub struct AddressRules {
     /// Also accepts private, loopback and local addresses: `allow_private_relays`.
     pub private: bool,
     /// Also accepts names of hidden services: `allow_onion_relays`.
-    pub hidden: bool,
+    pub onion: bool,
     /// The URLs of this gateway's own relay.
     pub own: OwnUrls,
 }
@@ -113,8 +113,8 @@ impl AddressRules {
             Some(Host::Ipv4(ip)) => is_global(ip.into()),
             Some(Host::Ipv6(ip)) => is_global(ip.into()),
             Some(Host::Domain(name)) => {
-                if is_under(name, HIDDEN_DOMAINS) {
-                    return if self.hidden { Ok(()) } else { Err(AddressRefusal::Hidden) };
+                if is_under(name, ONION_DOMAINS) {
+                    return if self.onion { Ok(()) } else { Err(AddressRefusal::Onion) };
                 }
                 if name.is_empty() || name.split('.').any(str::is_empty) {
                     return Err(AddressRefusal::Malformed);
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn unsafe_urls_from_lists_are_refused() {
-        use AddressRefusal::{Credentials, Hidden, Malformed, Port, Private, TooLong};
+        use AddressRefusal::{Credentials, Malformed, Onion, Port, Private, TooLong};
         let long = format!("wss://relay.example.org/{}", "a".repeat(MAX_URL));
         // Each umlaut becomes six bytes.
         let grows = format!("wss://relay.example.org/{}", "ü".repeat(100));
@@ -229,7 +229,7 @@ mod tests {
             ("ws://umbrel.local:4848", Private),
             ("ws://nas.home.arpa", Private),
             ("ws://relay", Private),
-            ("ws://abcdefghijklmnop.onion", Hidden),
+            ("ws://abcdefghijklmnop.onion", Onion),
             ("wss://relay.example.org:22", Port),
             ("wss://relay.example.org:25", Port),
             (&long, TooLong),
@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn private_relays_can_be_allowed_but_not_the_gateway_itself() {
         let own = OwnUrls::new(["ws://127.0.0.1:4869", "wss://gateway.example.org"]);
-        let rules = AddressRules { private: true, hidden: true, own };
+        let rules = AddressRules { private: true, onion: true, own };
         for text in ["ws://127.0.0.1:7777", "ws://relay:88", "ws://abcdefghijklmnop.onion"] {
             assert_eq!(rules.read(text).map(|address| address.to_string()), Ok(text.to_owned()));
         }

@@ -28,7 +28,9 @@ use url::Url;
 use super::{
     backfill::BackfillError,
     config::SYNC_NAME,
-    relays::{Access, Cause, Connection, Purpose, RelayClientError, RelayClientOptions, Relays},
+    relays::{
+        Access, Connection, Purpose, RelayClientError, RelayClientOptions, Relays, RequestFailure,
+    },
 };
 use crate::receive::{
     intake::{Intake, IntakeSource},
@@ -217,9 +219,9 @@ pub enum RelaySyncError {
 impl From<BackfillError> for RelaySyncError {
     fn from(error: BackfillError) -> Self {
         match error {
-            BackfillError::Unanswered(Cause::RateLimited(why)) => Self::RateLimited(why),
-            BackfillError::Unanswered(Cause::Closed(why)) => Self::Closed(why),
-            BackfillError::Unanswered(Cause::Notice(text)) => {
+            BackfillError::Unanswered(RequestFailure::RateLimited(why)) => Self::RateLimited(why),
+            BackfillError::Unanswered(RequestFailure::Closed(why)) => Self::Closed(why),
+            BackfillError::Unanswered(RequestFailure::Notice(text)) => {
                 Self::Closed(format!("notice: {text}"))
             }
             BackfillError::Compare(why) | BackfillError::RateLimited(why) => {

@@ -13,7 +13,7 @@ use super::{MAX_EVENTS, RelaySyncError, SyncRun};
 use crate::{
     backfill::{BackfillError, Listing, Pager, Reconciler},
     receive::intake::IntakeBatch,
-    relays::Cause,
+    relays::RequestFailure,
 };
 
 /// How often paging goes back to what is confirmed, because the relay has cut an answer. The pauses take a minute.
@@ -134,10 +134,10 @@ impl SyncRun<'_> {
             let until = rest.until;
             match self.pages_of(&mut rest, intake_batch, remote_ids).await? {
                 Ok(()) => return Ok(()),
-                Err(Cause::Cut) if rest.until < until => cuts = 0,
-                Err(Cause::Cut) if cuts < MAX_CUTS => cuts += 1,
+                Err(RequestFailure::Cut) if rest.until < until => cuts = 0,
+                Err(RequestFailure::Cut) if cuts < MAX_CUTS => cuts += 1,
                 // An empty relay that greets each request answers like this. Sending needs no whole list.
-                Err(Cause::Notice(_)) if only_sends => return Ok(()),
+                Err(RequestFailure::Notice(_)) if only_sends => return Ok(()),
                 Err(cause) => return Err(BackfillError::from(cause).into()),
             }
         }
@@ -149,7 +149,7 @@ impl SyncRun<'_> {
         rest: &mut Span,
         intake_batch: &mut IntakeBatch<'_>,
         remote_ids: &mut HashSet<EventId>,
-    ) -> Result<Result<(), Cause>, RelaySyncError> {
+    ) -> Result<Result<(), RequestFailure>, RelaySyncError> {
         let is_stored = self.wanted.down && !self.wanted.dry_run;
         let batch = self.client.batch();
         let mut pager = Pager::new(&batch, self.filter, *rest);

@@ -66,12 +66,12 @@ pub struct QueuedEvent {
     pub is_retry: bool,
     /// When the relay first refused it without a clear reason.
     refused_at: Option<Instant>,
-    held_back: Option<HeldBack>,
+    plugin_failure: Option<PluginFailure>,
 }
 
 /// An event on which a plugin of this gateway failed.
 #[derive(Debug, Clone, Copy)]
-struct HeldBack {
+struct PluginFailure {
     since: Instant,
     /// Events accepted here before the last failure, and how often it failed while others were accepted.
     passed: u64,
@@ -89,7 +89,7 @@ impl QueuedEvent {
             since,
             is_retry: false,
             refused_at: None,
-            held_back: None,
+            plugin_failure: None,
         }
     }
 
@@ -107,7 +107,7 @@ impl QueuedEvent {
             since,
             is_retry: false,
             refused_at: None,
-            held_back: None,
+            plugin_failure: None,
         }
     }
 }
@@ -434,12 +434,15 @@ impl PublishQueue {
     /// event is dropped only if this happens again and again while others are accepted.
     fn defer(&mut self, mut queued_event: QueuedEvent, reason: String, at: (Instant, u64)) {
         let passed = self.passed;
-        let held_back =
-            queued_event.held_back.get_or_insert(HeldBack { since: at.0, passed, stuck: 0 });
-        if std::mem::replace(&mut held_back.passed, passed) < passed {
-            held_back.stuck += 1;
+        let plugin_failure = queued_event.plugin_failure.get_or_insert(PluginFailure {
+            since: at.0,
+            passed,
+            stuck: 0,
+        });
+        if std::mem::replace(&mut plugin_failure.passed, passed) < passed {
+            plugin_failure.stuck += 1;
         }
-        let HeldBack { since, stuck, .. } = *held_back;
+        let PluginFailure { since, stuck, .. } = *plugin_failure;
         if stuck >= MAX_DEFERRALS && at.0 >= since + STUCK_AFTER {
             return self.give_up(&queued_event, PublishRefusal::Plugin, reason, at.1);
         }

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     backfill::{Backfill, BackfillError},
-    relays::{Cause, Connection, RelayClientError},
+    relays::{Connection, RelayClientError, RequestFailure},
     streams::progress::Stage,
 };
 
@@ -264,10 +264,10 @@ impl BackfillRun<'_> {
         let since = mem::replace(&mut self.looked_back_at, unix_now());
         let mut parts = self.relay.polled();
 
-        // No test of a subscription finds a missed event that is dated before the others. A guest has another relay
+        // No test of a subscription finds a missed event that is dated before the others. Beside a secondary relay, there is another
         // for most authors, and a look-back that is behind needs the quota.
         let mut doubtful = self.signals.take_renewed();
-        if self.backfill.client.is_guest() {
+        if self.backfill.client.is_secondary() {
             doubtful.clear();
         }
 
@@ -461,7 +461,8 @@ impl BackfillRun<'_> {
         self.has_succeeded = false;
         self.postpone(parts);
 
-        if !matches!(error, BackfillError::Unanswered(Cause::Cut)) || self.failures > MAX_QUIET_CUTS
+        if !matches!(error, BackfillError::Unanswered(RequestFailure::Cut))
+            || self.failures > MAX_QUIET_CUTS
         {
             let (stream, url) = (&*self.relay.source.stream, &*self.relay.source.url);
             let (why, pause_s) = (error.to_string(), pause.as_secs());

@@ -359,8 +359,8 @@ impl LiveSubscriptions<'_> {
             groups
         };
         let mut groups = grouped(missing);
-        // Each regrouping sends all filters again, which a guest cannot afford whenever it gets a new author.
-        let is_worth_it = !self.client.is_guest()
+        // Each regrouping sends all filters again, which is too much for a secondary relay whenever it gets a new author.
+        let is_worth_it = !self.client.is_secondary()
             || self.open.len() > allowed
             || grouped(filters.clone()).len() <= allowed;
         if self.open.len() + groups.len() > allowed && !self.open.is_empty() && is_worth_it {

@@ -11,7 +11,7 @@ pub struct Access {
     /// The work is for a private topic. The relay must not be able to tie it to other work.
     pub is_private: bool,
     /// The operator has not chosen the relay for this work, so it leaves room for other devices at this address.
-    pub is_guest: bool,
+    pub is_secondary: bool,
 }
 
 /// What a connection is for.
@@ -44,7 +44,7 @@ impl Purpose {
 impl Access {
     /// For public work at a relay that the operator has named.
     pub const fn new(options: RelayClientOptions) -> Self {
-        Self { options, is_private: false, is_guest: false }
+        Self { options, is_private: false, is_secondary: false }
     }
 
     /// The key with which it authenticates, in hexadecimal; empty if it is anonymous.
@@ -82,7 +82,7 @@ mod tests {
             change(&mut access);
             access
         };
-        assert!(plain.may_share(&with(|access| access.is_guest = true)));
+        assert!(plain.may_share(&with(|access| access.is_secondary = true)));
         for other in [
             with(|access| access.is_private = true),
             with(|access| access.options.auth = Some(Arc::new(Keys::generate()))),

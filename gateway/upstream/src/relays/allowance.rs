@@ -1,4 +1,4 @@
-//! How many filters a guest may send to a relay. Relays count them by address, so a gateway that reaches their limit
+//! How many filters secondary work may send to a relay. Relays count them by address, so a gateway that reaches their limit
 //! locks out the other devices of its home.
 //!
 //! The allowance is wide, unless the relay's program is known to be strict. It narrows when the relay reports a rate

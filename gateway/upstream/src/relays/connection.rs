@@ -30,7 +30,7 @@ struct Lease {
     treatment: Arc<Mutex<Treatment>>,
     known_events: Arc<Mutex<KnownEvents>>,
     purpose: Purpose,
-    is_guest: bool,
+    is_secondary: bool,
     is_owner: bool,
 }
 
@@ -72,7 +72,7 @@ impl Lease {
             treatment,
             known_events,
             purpose,
-            is_guest: access.is_guest,
+            is_secondary: access.is_secondary,
             is_owner: false,
         }
     }
@@ -130,8 +130,8 @@ impl Connection {
     }
 
     /// Whether its requests come out of a small allowance, and should be few.
-    pub fn is_guest(&self) -> bool {
-        self.0.is_guest
+    pub fn is_secondary(&self) -> bool {
+        self.0.is_secondary
     }
 
     /// The most events that the relay has returned for one page on this connection.
@@ -251,8 +251,8 @@ impl Connection {
     }
 
     pub(super) fn request_ticket(&self, priority: Priority, filters: usize) -> Ticket {
-        let guest_filters = if self.is_guest() { filters } else { 0 };
-        Ticket { lane: Lane::Requests, priority, guest_filters }
+        let secondary_filters = if self.is_secondary() { filters } else { 0 };
+        Ticket { lane: Lane::Requests, priority, secondary_filters }
     }
 
     /// Waits until the relay's limits allow a message. Fails if the connection ends first.

@@ -54,7 +54,7 @@ pub use read::{
     diagnosis::Diagnosis,
     evidence::Batch,
     fetch::{Answer, Fetch, Fetched},
-    refusal::{Cause, is_rate_limit},
+    refusal::{RequestFailure, is_rate_limit},
     subscription::{Reply, Subscription},
 };
 pub use remote::RemoteRelay;

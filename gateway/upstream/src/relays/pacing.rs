@@ -1,7 +1,7 @@
 //! Decides when a message may be sent to a relay. All connections to it share this.
 //!
 //! Nothing waits until the relay objects. Then there is a pause, and after it a least interval between messages,
-//! which shrinks with each answer. Guests also keep to an [`Allowance`] from the start.
+//! which shrinks with each answer. Secondary work also keeps to an [`Allowance`] from the start.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -62,8 +62,8 @@ pub(super) enum Lane {
 pub(super) struct Ticket {
     pub lane: Lane,
     pub priority: Priority,
-    /// How much of the guests' allowance it takes.
-    pub guest_filters: usize,
+    /// How much of the allowance of secondary work it takes.
+    pub secondary_filters: usize,
 }
 
 /// The order of waiting messages: the owners' first, then by time, then by arrival.
@@ -121,12 +121,12 @@ impl Pacing {
         }))
     }
 
-    /// Chooses the guests' allowance by the program that the relay announces.
+    /// Chooses the allowance of secondary work by the program that the relay announces.
     pub fn set_software(&self, software: Option<&str>, has_path: bool) {
         self.0.lock().allowance.set_software(software.unwrap_or_default(), has_path);
     }
 
-    /// The guests' filters per minute, if the relay's objections have lowered them.
+    /// The filters per minute of secondary work, if the relay's objections have lowered them.
     pub fn narrowed_allowance(&self) -> Option<usize> {
         self.0.lock().allowance.narrowed_rate(Instant::now())
     }
@@ -142,7 +142,7 @@ impl Pacing {
                 let due = state.due(ticket, now);
                 if due <= now && (has_yielded || !state.is_any_due_before(guard.1, now)) {
                     state.sent_at = now;
-                    state.allowance.record_request(ticket.guest_filters, now);
+                    state.allowance.record_request(ticket.secondary_filters, now);
                     return;
                 }
                 due
@@ -270,7 +270,8 @@ impl State {
         if let Some(limit) = self.request_limit.filter(|_| ticket.lane == Lane::Requests) {
             due = due.max(self.sent_at + limit.min_interval);
         }
-        if ticket.guest_filters > 0 && matches!(ticket.priority, Priority::Live | Priority::History)
+        if ticket.secondary_filters > 0
+            && matches!(ticket.priority, Priority::Live | Priority::History)
         {
             due = due.max(self.allowance.next(now));
         }

@@ -111,7 +111,7 @@ impl RemoteRelay {
         all.extend(self.read_budget().map(|max| (Limit::ReadBytes, max)));
 
         let mut named = Vec::from_iter(all.into_iter().map(|(limit, max)| (limit.name(), max)));
-        if access.is_guest {
+        if access.is_secondary {
             named.extend(self.pacing.narrowed_allowance().map(|max| ("filters_per_minute", max)));
         }
         named.into_iter().map(|(name, max)| (name.to_owned(), max)).collect()

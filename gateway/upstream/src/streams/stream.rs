@@ -355,7 +355,7 @@ impl Stream {
         let Self { config, setup, .. } = &**self;
         let rules = AddressRules {
             private: config.allow_private_relays,
-            hidden: config.allow_onion_relays,
+            onion: config.allow_onion_relays,
             own: setup.own_urls.clone(),
         };
         let open = {
@@ -443,7 +443,7 @@ fn relay(
     let access = Access {
         options,
         is_private: config.topics.iter().any(|topic| setup.private.contains(topic)),
-        is_guest: !config.follow.is_empty(),
+        is_secondary: !config.follow.is_empty(),
     };
     UpstreamRelay::new(StartRelay {
         remote: setup.relays.get(&url),

@@ -43,7 +43,7 @@ pub struct Lookup {
 
 impl Outbox {
     pub fn new(gateway: &Gateway, relay: &Relay) -> Self {
-        let access = Access { is_guest: true, ..Access::new(gateway.setup.options.clone()) };
+        let access = Access { is_secondary: true, ..Access::new(gateway.setup.options.clone()) };
         Self { relays: gateway.setup.relays.clone(), url: relay.url(), access, tasks: Tasks::new() }
     }
 

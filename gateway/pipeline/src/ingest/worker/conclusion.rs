@@ -186,7 +186,7 @@ fn hold_for_review(
     // An approved event is shared at once, so the queue gets the placement that would follow the deferral.
     if let Some(deferred) = placed.deferred {
         (placement.audience, placement.topics) = match deferred.then {
-            Audience::Public | Audience::Local(LocalReason::Held) => {
+            Audience::Public | Audience::Local(LocalReason::NewAuthor) => {
                 (Audience::Public, deferred.topics)
             }
             Audience::Private => (Audience::Private, deferred.topics),

@@ -35,7 +35,7 @@ pub(super) fn refuse(
         Presence::Deleted => (WriteOutcome::Deleted, DiscardReason::Deleted),
         Presence::Vanished => (WriteOutcome::Vanished, DiscardReason::Vanished),
         _ if related.newer.is_empty() => return Ok(None),
-        _ => (WriteOutcome::Superseded, DiscardReason::Replaced),
+        _ => (WriteOutcome::Superseded, DiscardReason::Superseded),
     };
     // A deleted version has still replaced the older ones.
     if outcome == WriteOutcome::Deleted && event.identifier().is_some() {

@@ -152,7 +152,7 @@ pub enum DiscardReason {
     /// Banned by the operator (NIP-86).
     Banned,
     /// A newer version is, or was, stored.
-    Replaced,
+    Superseded,
     Deleted,
     Vanished,
     /// Removed by retention, or expired.
@@ -397,7 +397,7 @@ pub trait EventReader: Send + Sync + 'static {
 
     /// Whether the viewer would get more events of the filters' personal kinds and authors if these
     /// authenticated. It ignores the other conditions, so that it reveals nothing about these events.
-    fn hides_personal(
+    fn withholds_personal(
         &self,
         filters: Vec<Filter>,
         viewer: Arc<Viewer>,

@@ -14,7 +14,7 @@ use nostr_gateway_pipeline::traits::plugins::http::parse_url;
 use nostr_gateway_protocol::Filter;
 use nostr_gateway_sys::{
     backoff::{Backoff, with_jitter},
-    files,
+    filesystem,
 };
 use tokio::{
     sync::Mutex,
@@ -110,7 +110,7 @@ impl Work {
         for old in fs::read_dir(folder)?.flatten().filter(|old| !used.contains(&old.path())) {
             fs::remove_file(old.path())?;
         }
-        files::replace(file, |draft| {
+        filesystem::replace(file, |draft| {
             let mut draft = fs::File::create(draft)?;
             draft.write_all(body)?;
             Ok(draft)

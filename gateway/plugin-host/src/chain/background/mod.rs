@@ -158,7 +158,7 @@ impl Work {
     }
 }
 
-/// Runs guest code on a thread with low priority, for which the shutdown does not wait.
+/// Runs plugin code on a thread with low priority, for which the shutdown does not wait.
 async fn on_own_thread<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {

@@ -33,7 +33,7 @@ impl PluginChain {
     }
 
     /// Evaluates all stored events with a plugin: hides what it refuses or hides, and shows the others. Calls
-    /// `progress` after each page. Blocks, and runs guest code.
+    /// `progress` after each page. Blocks, and runs plugin code.
     ///
     /// # Errors
     /// When the plugin does not run or keeps failing, the store fails, or `progress` breaks. Earlier pages stay

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nostr_gateway_sys::files::give_to_owner_of;
+use nostr_gateway_sys::filesystem::give_to_owner_of;
 use tempfile::TempDir;
 
 use super::{InstallError, Package};

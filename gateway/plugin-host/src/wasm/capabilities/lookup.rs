@@ -102,7 +102,7 @@ impl Lookups {
 
 impl Host {
     /// Runs a query, and counts its time as time of the call. The epoch deadline does not suffice: it is only checked
-    /// when the guest runs again.
+    /// when the plugin runs again.
     fn run_query<T>(
         &mut self,
         query: impl FnOnce(&dyn Lookup, &mut LookupBudget) -> Result<T, Error>,

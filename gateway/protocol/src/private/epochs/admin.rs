@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use ed25519_dalek::SigningKey;
 
-use super::{Chain, Epochs, Held, Output, Refusal, StepContext, commitment, epoch_id};
+use super::{ActiveEpoch, Chain, Epochs, Output, Refusal, StepContext, commitment, epoch_id};
 use crate::private::{
     MAX_INVITES, MAX_MEMBERS, MemberId, Topic,
     derive::EpochSecret,
@@ -66,7 +66,7 @@ pub(super) fn first_roster(
     admin: &SigningKey,
     secret: EpochSecret,
     now: u64,
-) -> (Roster, Held) {
+) -> (Roster, ActiveEpoch) {
     let header = Header {
         place: RosterPosition { epoch: 1, revision: 0 },
         previous: RosterHash::NONE,
@@ -79,7 +79,7 @@ pub(super) fn first_roster(
     let body = Body { members: [(me, now)].into(), ..Body::default() };
     let roster = Roster::sign(topic, header, body, admin);
     let id = epoch_id(&roster);
-    (roster, Held { id, secret, until: None })
+    (roster, ActiveEpoch { id, secret, until: None })
 }
 
 impl Epochs {
@@ -132,12 +132,12 @@ impl Epochs {
         body.invites.insert(public, uses);
         let hash = self.revise(body, moment, out)?;
         self.remember(hash, AdminActionKind::Invited(public, uses), moment.now);
-        let held = self.newest().ok_or(Refusal::NotAdmin)?;
+        let active = self.newest().ok_or(Refusal::NotAdmin)?;
         let invite = Invite {
             topic: self.topic.clone(),
             topic_key: self.topic_key.clone(),
-            epoch: held.id.number,
-            secret: held.secret.clone(),
+            epoch: active.id.number,
+            secret: active.secret.clone(),
             key,
             peers,
         };
@@ -266,9 +266,9 @@ impl Epochs {
         Ok(hash)
     }
 
-    pub(super) fn newest(&self) -> Option<&Held> {
+    pub(super) fn newest(&self) -> Option<&ActiveEpoch> {
         let id = self.publishes_in()?;
-        self.held.iter().find(|held| held.id == id)
+        self.active.iter().find(|active| active.id == id)
     }
 
     fn remember(&mut self, roster: RosterHash, what: AdminActionKind, now: u64) {

@@ -2,8 +2,8 @@
 //! ahead hands over the newer rosters and the secret of the newest epoch, and the other verifies them.
 
 use super::{
-    Chain, Epochs, Held, Input, MAX_HELD, Output, Refusal, StepContext, chain::is_newer, epoch_id,
-    members::Source,
+    ActiveEpoch, Chain, Epochs, Input, MAX_HELD, Output, Refusal, StepContext, chain::is_newer,
+    epoch_id, members::Source,
 };
 use crate::private::{
     MemberId,
@@ -122,8 +122,8 @@ impl Epochs {
             headers
         };
         let id = epoch_id(chain.head());
-        let held = self.held.iter().find(|held| held.id == id);
-        let secret = held.expect("the newest epoch's secret is held").secret.clone();
+        let active = self.active.iter().find(|active| active.id == id);
+        let secret = active.expect("the newest epoch's secret is kept").secret.clone();
         let handover = Handover {
             headers,
             roster: chain.head().unverified(),
@@ -219,19 +219,19 @@ impl Epochs {
             self.is_recovered() && !chain.head().body().members.contains_key(&self.me);
         let old = self.chain.replace(chain);
         let after = |grace: u32| moment.now.saturating_add(grace.into());
-        for held in &mut self.held {
-            let until = held.until.unwrap_or(after(grace));
-            held.until = Some(until.min(limit.map_or(u64::MAX, after)));
+        for active in &mut self.active {
+            let until = active.until.unwrap_or(after(grace));
+            active.until = Some(until.min(limit.map_or(u64::MAX, after)));
         }
         // An epoch that had lost may win after all.
-        self.held.retain(|held| held.id != id);
-        self.held.push(Held { id, secret, until: None });
-        while self.held.len() > MAX_HELD {
+        self.active.retain(|active| active.id != id);
+        self.active.push(ActiveEpoch { id, secret, until: None });
+        while self.active.len() > MAX_HELD {
             // The newest secret does not expire, so it is never removed.
-            let first = (0..self.held.len())
-                .min_by_key(|at| self.held[*at].until.unwrap_or(u64::MAX))
+            let first = (0..self.active.len())
+                .min_by_key(|at| self.active[*at].until.unwrap_or(u64::MAX))
                 .expect("there are some");
-            self.held.remove(first);
+            self.active.remove(first);
         }
         let known = std::mem::take(&mut self.admissions);
         for admission in known.into_values() {

@@ -153,7 +153,7 @@ pub enum Refusal {
 
 /// An epoch secret, and when it expires.
 #[derive(Debug, Clone)]
-struct Held {
+struct ActiveEpoch {
     id: EpochId,
     secret: EpochSecret,
     /// `None` for the newest.
@@ -175,7 +175,7 @@ pub struct Epochs {
     /// The admission by which this gateway joined.
     admission: Option<Admission>,
     /// At most [`MAX_HELD`].
-    held: Vec<Held>,
+    active: Vec<ActiveEpoch>,
     /// By member and invite: those that add a member to the newest roster, or use up one of its invites.
     admissions: BTreeMap<(MemberId, [u8; 32]), Admission>,
     /// Recent actions of the admin, which another gateway with the admin's key may undo unknowingly.
@@ -203,7 +203,7 @@ impl Epochs {
         let topic = Topic { admin: admin.verifying_key().to_bytes(), name };
         let topic_key = TopicKey::new((moment.random)());
         let secret = EpochSecret::new((moment.random)());
-        let (roster, held) = admin::first_roster(me, &topic, &admin, secret, moment.now);
+        let (roster, active) = admin::first_roster(me, &topic, &admin, secret, moment.now);
         let chain = Chain::new(&topic, &[], roster).expect("one roster follows nothing");
         let epochs = Self {
             me,
@@ -213,7 +213,7 @@ impl Epochs {
             chain: Some(chain),
             newer_chain: None,
             admission: None,
-            held: vec![held],
+            active: vec![active],
             admissions: BTreeMap::new(),
             pending_actions: Vec::new(),
             exclusions: BTreeMap::new(),
@@ -236,7 +236,7 @@ impl Epochs {
             chain: None,
             newer_chain: None,
             admission: Some(Admission::sign(topic, key, me)),
-            held: vec![Held { id, secret: secret.clone(), until: None }],
+            active: vec![ActiveEpoch { id, secret: secret.clone(), until: None }],
             admissions: BTreeMap::new(),
             pending_actions: Vec::new(),
             exclusions: BTreeMap::new(),
@@ -248,7 +248,7 @@ impl Epochs {
 
     /// Returns the actions that are needed after a start with a restored state.
     pub fn resume(&self) -> Vec<Output> {
-        let joins = self.held.iter().map(|held| Output::Join(held.id));
+        let joins = self.active.iter().map(|active| Output::Join(active.id));
         joins.chain(self.publishes_in().map(Output::Publish)).collect()
     }
 
@@ -282,13 +282,13 @@ impl Epochs {
 
     /// Returns the epochs to read, oldest first.
     pub fn reads(&self) -> Vec<EpochId> {
-        self.held.iter().map(|held| held.id).collect()
+        self.active.iter().map(|active| active.id).collect()
     }
 
     /// Returns the keys of an epoch that this gateway reads.
     pub fn keys(&self, epoch: EpochId) -> Option<EpochKeys> {
-        let held = self.held.iter().find(|held| held.id == epoch)?;
-        Some(EpochKeys::derive(&self.topic, epoch.number, &held.secret))
+        let active = self.active.iter().find(|active| active.id == epoch)?;
+        Some(EpochKeys::derive(&self.topic, epoch.number, &active.secret))
     }
 
     /// Returns this gateway's own admission, for [`Message::Hello`](super::message::Message::Hello).
@@ -300,7 +300,7 @@ impl Epochs {
         match &self.chain {
             Some(chain) => chain.head().place(),
             None => RosterPosition {
-                epoch: self.held.last().map_or(1, |held| held.id.number),
+                epoch: self.active.last().map_or(1, |active| active.id.number),
                 revision: 0,
             },
         }
@@ -319,7 +319,7 @@ impl Epochs {
 
     /// Returns when the next secret expires, in seconds since the Unix epoch.
     pub fn next_tick(&self) -> Option<u64> {
-        self.held.iter().filter_map(|held| held.until).min()
+        self.active.iter().filter_map(|active| active.until).min()
     }
 
     pub fn step(&mut self, input: Input, moment: &mut StepContext<'_>) -> Vec<Output> {
@@ -359,10 +359,10 @@ impl Epochs {
 
     /// Removes secrets after their grace period, and admin actions that can no longer be undone.
     fn expire(&mut self, now: u64) -> bool {
-        let (held, pending_actions) = (self.held.len(), self.pending_actions.len());
-        self.held.retain(|held| held.until.is_none_or(|until| now < until));
+        let (active, pending_actions) = (self.active.len(), self.pending_actions.len());
+        self.active.retain(|active| active.until.is_none_or(|until| now < until));
         self.pending_actions.retain(|action| !action.is_settled(now));
-        (held, pending_actions) != (self.held.len(), self.pending_actions.len())
+        (active, pending_actions) != (self.active.len(), self.pending_actions.len())
     }
 }
 

@@ -49,7 +49,7 @@ impl Epochs {
     /// Admits an endpoint that the admin key has signed, until the next roster or restart. Other members do not
     /// take this admission. Returns the newest epoch and its secret.
     pub fn admit_admin(&mut self, admission: Admission) -> Option<(u64, EpochSecret)> {
-        let newest = self.newest().map(|held| (held.id.number, held.secret.clone()))?;
+        let newest = self.newest().map(|active| (active.id.number, active.secret.clone()))?;
         if admission.invite != self.topic.admin
             || !admission.is_valid(&self.topic)
             || self.exclusions.contains_key(&admission.member)

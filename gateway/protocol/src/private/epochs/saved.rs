@@ -10,7 +10,7 @@ use ed25519_dalek::SigningKey;
 use zeroize::{Zeroize, Zeroizing};
 
 use super::{
-    Chain, EpochId, Epochs, Held, MAX_HELD,
+    ActiveEpoch, Chain, EpochId, Epochs, MAX_HELD,
     admin::{AdminAction, AdminActionKind},
     epoch_id,
     exclusions::{self, Exclusion},
@@ -108,35 +108,35 @@ impl Epochs {
 
     /// Returns the part for the secret store: at most [`MAX_SECRET_BYTES`].
     pub fn secret_state(&self) -> Zeroizing<Vec<u8>> {
-        self.write_secrets(&self.held)
+        self.write_secrets(&self.active)
     }
 
     /// Returns the secrets to store while the database may have either this state or the one `before` it. The
     /// limit of [`Self::secret_state`] applies as well.
     pub fn secret_state_over(&self, before: &Self) -> Zeroizing<Vec<u8>> {
-        let mut held = self.held.clone();
+        let mut active = self.active.clone();
         let newest = |epochs: &Self| {
-            let newest = epochs.held.iter().find(|held| held.until.is_none());
-            newest.map(|held| held.id)
+            let newest = epochs.active.iter().find(|active| active.until.is_none());
+            newest.map(|active| active.id)
         };
         let (own, earlier) = (newest(self), newest(before));
-        for old in &before.held {
-            if !held.iter().any(|held| held.id == old.id) {
+        for old in &before.active {
+            if !active.iter().any(|active| active.id == old.id) {
                 // Expired, unless the roster in the database turns out to need it.
-                held.push(Held { until: old.until.or(Some(0)), ..old.clone() });
+                active.push(ActiveEpoch { until: old.until.or(Some(0)), ..old.clone() });
             }
         }
-        while held.len() > MAX_HELD {
-            let spare = |held: &Held| Some(held.id) != own && Some(held.id) != earlier;
-            let spare = (0..held.len()).filter(|at| held.get(*at).is_some_and(spare));
-            let first = spare.min_by_key(|at| held.get(*at).and_then(|held| held.until));
+        while active.len() > MAX_HELD {
+            let spare = |active: &ActiveEpoch| Some(active.id) != own && Some(active.id) != earlier;
+            let spare = (0..active.len()).filter(|at| active.get(*at).is_some_and(spare));
+            let first = spare.min_by_key(|at| active.get(*at).and_then(|active| active.until));
             let Some(first) = first else { break };
-            held.remove(first);
+            active.remove(first);
         }
-        self.write_secrets(&held)
+        self.write_secrets(&active)
     }
 
-    fn write_secrets(&self, held: &[Held]) -> Zeroizing<Vec<u8>> {
+    fn write_secrets(&self, active: &[ActiveEpoch]) -> Zeroizing<Vec<u8>> {
         let mut out = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES));
         out.push(VERSION);
         out.extend_from_slice(self.topic_key.expose());
@@ -144,12 +144,12 @@ impl Epochs {
         if let Some(admin) = &self.admin {
             out.extend_from_slice(admin.as_bytes());
         }
-        out.push(held.len() as u8);
-        for held in held {
-            out.extend_from_slice(&held.id.number.to_be_bytes());
-            out.extend_from_slice(held.secret.expose());
-            out.push(u8::from(held.until.is_some()));
-            if let Some(until) = held.until {
+        out.push(active.len() as u8);
+        for active in active {
+            out.extend_from_slice(&active.id.number.to_be_bytes());
+            out.extend_from_slice(active.secret.expose());
+            out.push(u8::from(active.until.is_some()));
+            if let Some(until) = active.until {
                 out.extend_from_slice(&until.to_be_bytes());
             }
         }
@@ -181,7 +181,7 @@ impl Epochs {
         if admission.is_some_and(|one| one.member != me || !one.is_valid(&topic)) {
             return Err(Malformed);
         }
-        let (topic_key, admin, held) = read_secrets(&topic, secret)?;
+        let (topic_key, admin, active) = read_secrets(&topic, secret)?;
         let mut epochs = Self {
             me,
             topic,
@@ -190,13 +190,13 @@ impl Epochs {
             chain,
             newer_chain,
             admission,
-            held,
+            active,
             admissions: BTreeMap::new(),
             exclusions,
             is_unconfirmed,
             pending_actions,
         };
-        epochs.settle_held(now)?;
+        epochs.settle_active(now)?;
         for admission in admissions {
             epochs.admit(admission, Source::Member);
         }
@@ -204,23 +204,23 @@ impl Epochs {
     }
 
     /// Adapts the stored secrets to the newest roster.
-    fn settle_held(&mut self, now: u64) -> Result<(), Malformed> {
+    fn settle_active(&mut self, now: u64) -> Result<(), Malformed> {
         let Some(newest) = self.roster().map(epoch_id) else {
             // Not admitted yet: only the invite's secret counts. Others belong to an earlier or later state.
-            self.held.retain(|held| held.until.is_none());
-            return if self.held.len() == 1 { Ok(()) } else { Err(Malformed) };
+            self.active.retain(|active| active.until.is_none());
+            return if self.active.len() == 1 { Ok(()) } else { Err(Malformed) };
         };
-        for held in &mut self.held {
-            if held.id == newest {
-                held.until = None;
-            } else if let Some(until) = &mut held.until {
+        for active in &mut self.active {
+            if active.id == newest {
+                active.until = None;
+            } else if let Some(until) = &mut active.until {
                 // The clock may have been set back by years meanwhile.
                 *until = (*until).min(now.saturating_add(MAX_GRACE.into()));
             }
         }
-        self.held.retain(|held| held.id == newest || held.until.is_some());
-        self.held.sort_by_key(|held| held.until.unwrap_or(u64::MAX));
-        if self.held.iter().any(|held| held.id == newest) { Ok(()) } else { Err(Malformed) }
+        self.active.retain(|active| active.id == newest || active.until.is_some());
+        self.active.sort_by_key(|active| active.until.unwrap_or(u64::MAX));
+        if self.active.iter().any(|active| active.id == newest) { Ok(()) } else { Err(Malformed) }
     }
 }
 
@@ -290,7 +290,7 @@ fn read_chain(topic: &Topic, reader: &mut Reader<'_>) -> Result<Chain, Malformed
     Chain::new(topic, &headers, head)
 }
 
-type Secrets = (TopicKey, Option<SigningKey>, Vec<Held>);
+type Secrets = (TopicKey, Option<SigningKey>, Vec<ActiveEpoch>);
 
 fn read_secrets(topic: &Topic, bytes: &[u8]) -> Result<Secrets, Malformed> {
     let mut reader = Reader::new(bytes);
@@ -313,16 +313,16 @@ fn read_secrets(topic: &Topic, bytes: &[u8]) -> Result<Secrets, Malformed> {
     if count > MAX_HELD {
         return Err(Malformed);
     }
-    let mut held = Vec::with_capacity(count);
+    let mut active = Vec::with_capacity(count);
     for _ in 0..count {
         let number = reader.u64()?;
         let secret = EpochSecret::new(reader.array()?);
         let until = if reader.flag()? { Some(reader.u64()?) } else { None };
         let id = EpochId { number, commitment: commitment(topic, number, &secret) };
-        held.push(Held { id, secret, until });
+        active.push(ActiveEpoch { id, secret, until });
     }
     reader.end()?;
-    Ok((topic_key, admin, held))
+    Ok((topic_key, admin, active))
 }
 
 impl AdminAction {

@@ -252,7 +252,7 @@ impl World {
         self.published += 1;
         self.authors.insert(event, at);
         for to in 0..self.nodes.len() {
-            let reads = self.nodes[to].epochs.held.iter().any(|held| held.id == epoch);
+            let reads = self.nodes[to].epochs.active.iter().any(|active| active.id == epoch);
             if reads && (to == at || self.reaches(at, to)) {
                 self.nodes[to].events.insert(event);
             }
@@ -306,10 +306,10 @@ impl World {
             let place = self.join(invite, Some(member));
             // Use the epochs that it remembers, not only that of the invite.
             let old = self.nodes[member].epochs.chain.clone();
-            let held = self.nodes[member].epochs.held.clone();
+            let active = self.nodes[member].epochs.active.clone();
             if self.random.percent(50) && old.is_some() {
                 self.nodes[place].epochs.chain = old;
-                self.nodes[place].epochs.held = held;
+                self.nodes[place].epochs.active = active;
             }
         }
     }
@@ -476,7 +476,7 @@ impl World {
             for header in links.iter().filter(|header| Some(header.place.epoch) > last) {
                 let newer = EpochId { number: header.place.epoch, commitment: header.commitment };
                 let holds = node.stolen.contains(&newer)
-                    || node.epochs.held.iter().any(|held| held.id == newer);
+                    || node.epochs.active.iter().any(|active| active.id == newer);
                 assert!(!holds, "{at}, left out as {of} after {last:?}, holds {newer:?}");
             }
         }

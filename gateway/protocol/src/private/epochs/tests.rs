@@ -635,11 +635,11 @@ fn the_state_survives_a_restart() {
         assert_eq!(restored.resume(), epochs.resume());
         // The open part contains no secrets.
         let mut secrets = vec![epochs.topic_key.expose().to_vec()];
-        secrets.extend(epochs.held.iter().map(|held| held.secret.expose().to_vec()));
+        secrets.extend(epochs.active.iter().map(|active| active.secret.expose().to_vec()));
         secrets.extend(epochs.admin.iter().map(|key| key.as_bytes().to_vec()));
         for secret in &secrets {
             assert!(!open.windows(32).any(|part| part == secret));
-            let shown = format!("{epochs:?} {:?}", epochs.held);
+            let shown = format!("{epochs:?} {:?}", epochs.active);
             assert!(!shown.contains(&hex::encode(&secret[..8])), "{shown}");
             assert!(!shown.contains(&format!("{:?}", &secret[..8])), "{shown}");
         }

@@ -8,7 +8,7 @@ use std::{
 
 use async_trait::async_trait;
 use data_encoding::BASE64URL_NOPAD;
-use nostr_gateway_sys::{backoff::Backoff, clock::unix_now, files, pem, tasks};
+use nostr_gateway_sys::{backoff::Backoff, clock::unix_now, filesystem, pem, tasks};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
@@ -76,7 +76,7 @@ impl Cache {
         let path = self.path(which);
         let saved = tasks::blocking(move || {
             std::fs::create_dir_all(folder)?;
-            files::replace(&path, |draft| {
+            filesystem::replace(&path, |draft| {
                 let mut file = File::create(draft)?;
                 file.write_all(&bytes)?;
                 Ok(file)

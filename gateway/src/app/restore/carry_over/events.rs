@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use super::Merge;
 use crate::{
-    files,
+    filesystem,
     pipeline::{
         Audience, Candidate, EventWriter, Origin, Placement, Target, traits::files::FOLDER,
     },
@@ -38,7 +38,7 @@ impl Merge<'_> {
                 tracing::warn!("cannot keep the file {name} of the previous data: {error}");
             }
         }
-        files::flush_folder(&restored)?;
+        filesystem::flush_folder(&restored)?;
         if let Some(rows) = rows {
             self.core.store.keep_files(rows).await?;
         }
@@ -112,7 +112,7 @@ impl Merge<'_> {
 
 /// For a folder on another disk, or a file system without links.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    files::replace(to, |temporary| {
+    filesystem::replace(to, |temporary| {
         let mut file = fs::File::create(temporary)?;
         io::copy(&mut fs::File::open(from)?, &mut file)?;
         Ok(file)

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{CommandFailure, EVENTS, GOLDEN, TestFiles, in_file, report::Row};
-use crate::{files, plural::pluralize, text_encoding};
+use crate::{filesystem, plural::pluralize, text_encoding};
 
 /// The first line of a file that also has later changes. One without it, as from version 0.4.0, has only the verdicts on
 /// arrival, and is compared only with these.
@@ -33,7 +33,7 @@ impl Golden {
         let file = paths.golden.clone();
         let usual = &paths.usual_events;
         let has_other_events =
-            usual.exists() && files::identity(&paths.events) != files::identity(usual);
+            usual.exists() && filesystem::identity(&paths.events) != filesystem::identity(usual);
 
         if !paths.is_golden_named && has_other_events {
             if !is_update {

@@ -41,7 +41,7 @@ const REASONS: [DiscardReason; 12] = {
     [
         Refused,
         Banned,
-        Replaced,
+        Superseded,
         Deleted,
         Vanished,
         Evicted,
@@ -68,7 +68,7 @@ const fn is_retried(reason: DiscardReason) -> bool {
 }
 
 const fn is_obsolete(reason: DiscardReason) -> bool {
-    matches!(reason, DiscardReason::Replaced | DiscardReason::Deleted | DiscardReason::Vanished)
+    matches!(reason, DiscardReason::Superseded | DiscardReason::Deleted | DiscardReason::Vanished)
 }
 
 /// Used as topic id for events that the operator deleted, whatever their topics. Real ids start at 1.
@@ -205,7 +205,7 @@ pub(crate) fn forget_replaced(
         "DELETE FROM gone INDEXED BY gone_by_id \
          WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND cause & 15 = ?3 RETURNING topic",
     )?;
-    let values = (&event.id.0[..8], event.id.0, number(DiscardReason::Replaced));
+    let values = (&event.id.0[..8], event.id.0, number(DiscardReason::Superseded));
     for topic in delete.query_map(values, |row| row.get(0))? {
         let topic = topic?;
         changed.topic(topic);

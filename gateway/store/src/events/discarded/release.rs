@@ -35,7 +35,7 @@ const COLUMNS: &str =
 const ALL_ROWS: &str = "TRUE";
 
 /// A row of `gone`.
-pub(crate) struct Refusal {
+pub(crate) struct DiscardedRow {
     topic: i64,
     part: i64,
     pub created_at: u64,
@@ -65,7 +65,7 @@ pub(crate) enum Occasion {
     Command,
 }
 
-impl Refusal {
+impl DiscardedRow {
     fn read(row: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
         let optional = |n| row.get(n).map(|value: Option<i64>| value.map(i64::cast_unsigned));
         Ok(Self {
@@ -114,7 +114,11 @@ impl Refusal {
     }
 }
 
-fn commit(writes: &WriteQueue, rows: Vec<Refusal>, occasion: Occasion) -> Result<u64, StoreError> {
+fn commit(
+    writes: &WriteQueue,
+    rows: Vec<DiscardedRow>,
+    occasion: Occasion,
+) -> Result<u64, StoreError> {
     if rows.is_empty() {
         return Ok(0);
     }
@@ -134,7 +138,7 @@ pub(crate) fn release(
     writes: &WriteQueue,
     occasion: Occasion,
     condition: &str,
-    mut is_selected: impl FnMut(&Refusal) -> bool,
+    mut is_selected: impl FnMut(&DiscardedRow) -> bool,
 ) -> Result<u64, StoreError> {
     let mut next = connection.prepare(&format!(
         "SELECT {COLUMNS} FROM gone WHERE (topic, part, created_at, id) > (?1, ?2, ?3, ?4) \
@@ -145,7 +149,7 @@ pub(crate) fn release(
     loop {
         // One query for each chunk, so that no snapshot is held during the commits.
         let mut chunk = Vec::new();
-        for row in next.query_map(after, Refusal::read)? {
+        for row in next.query_map(after, DiscardedRow::read)? {
             let row = row?;
             after = (row.topic, row.part, row.created_at.cast_signed(), row.id.0);
             if is_selected(&row) {
@@ -172,7 +176,7 @@ pub(crate) fn forget(
 ) -> rusqlite::Result<usize> {
     let sql = format!("DELETE FROM gone WHERE {condition} RETURNING {COLUMNS}");
     let mut count = 0;
-    for row in connection.prepare(&sql)?.query_map(values, Refusal::read)? {
+    for row in connection.prepare(&sql)?.query_map(values, DiscardedRow::read)? {
         let row = row?;
         changed.has_revoked.set(true);
         changed.release_topic(row.topic, row.created_at);
@@ -244,7 +248,7 @@ impl Store {
                  ORDER BY step, created_at DESC LIMIT ?3"
             ))?;
             let values = (topic.as_str(), NO_TOPIC, (RETRY_BYTES / MIN_RETRY_BYTES).cast_signed());
-            Ok(select.query_map(values, Refusal::read)?.collect::<Result<Vec<_>, _>>()?)
+            Ok(select.query_map(values, DiscardedRow::read)?.collect::<Result<Vec<_>, _>>()?)
         });
         let mut rows = selecting.await?;
         let mut used = 0;

@@ -76,7 +76,7 @@ const UPKEEP: &[(&str, &str)] = &[
     ("retention: oldest of a topic", maintenance::OLDEST_OF_TOPIC),
     ("retention: oldest of a kind in a topic", maintenance::OLDEST_OF_KIND_IN_TOPIC),
     ("authors without events", maintenance::AUTHORS_SQL),
-    ("start: ids", memory::HELD_IDS),
+    ("start: ids", memory::STORED_IDS),
     ("start: newest event of each author and kind", memory::NEWEST),
     ("log entries of events that are gone", maintenance::JOINS_SQL),
 ];

@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{Event, TopicName, kinds::TopicPart};
 use rusqlite::{Connection, params};
 
-use super::Writer;
+use super::Committer;
 use crate::{
     events::{audience, discarded, event_rows},
     owners::deferred_sharing,
@@ -17,7 +17,7 @@ use crate::{
 /// The topic id in log entries without a topic. Real ids start at 1.
 const NO_TOPIC: i64 = 0;
 
-impl Writer<'_> {
+impl Committer<'_> {
     /// Gives a stored event that arrived again the placement that the pipeline has computed.
     pub(super) fn join_topics(
         &mut self,

@@ -6,13 +6,13 @@ use nostr_gateway_pipeline::{
 };
 use rusqlite::Connection;
 
-use super::Writer;
+use super::Committer;
 use crate::{
     events::{audience, discarded, event_rows},
     replicas::{decisions, history, private_events},
 };
 
-impl Writer<'_> {
+impl Committer<'_> {
     /// Whether this gateway has replicas that will not get the event of this write.
     pub(super) fn is_kept_from_replicas(&self, Write { event, placement, .. }: &Write) -> bool {
         let topics = self.memory.replica_topics.read();

@@ -3,14 +3,14 @@
 use nostr_gateway_pipeline::{Audience, LocalReason, LogEntry};
 use rusqlite::{Connection, OptionalExtension};
 
-use super::Writer;
+use super::Committer;
 use crate::{
     events::{audience, event_rows, hidden},
     query::{self, SHOWN_AGAIN},
     sending::streams,
 };
 
-impl Writer<'_> {
+impl Committer<'_> {
     /// Logs the events that the last command has shown again.
     pub(super) fn log_shown_again(
         &mut self,

@@ -346,5 +346,5 @@ impl FollowActor {
 
 /// Accepts all URLs that the operator may have named.
 fn trusted_rules(start: &StartFollow) -> AddressRules {
-    AddressRules { private: true, hidden: true, own: start.rules.own.clone() }
+    AddressRules { private: true, onion: true, own: start.rules.own.clone() }
 }

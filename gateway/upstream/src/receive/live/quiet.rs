@@ -12,13 +12,13 @@ use super::{LiveEvent, LiveSubscriptions, OVERLAP, Open, within};
 use crate::{
     backfill::PUBLIC_KINDS,
     receive::{UpstreamRelay, backfill::has_sole_subscription, relay_query::is_broad},
-    relays::{Answer, Cause, Connection, Priority, Subscription},
+    relays::{Answer, Connection, Priority, RequestFailure, Subscription},
 };
 
 /// The silence before the first test of a connection, which doubles up to that before each later one.
 const SILENCE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
-/// A guest has hundreds of relays, and reads most authors at two of them.
-const GUEST_SILENCE: (Duration, Duration) =
+/// There are hundreds of secondary relays, and most authors are read at two of them.
+const SECONDARY_SILENCE: (Duration, Duration) =
     (Duration::from_secs(1_800), Duration::from_secs(4 * 3_600));
 /// An author's clock may be this far ahead, in seconds.
 const MAX_CLOCK_ERROR_S: u64 = 900;
@@ -94,7 +94,7 @@ enum Finding {
 impl LiveSubscriptions<'_> {
     /// When a subscription is tested, unless an event comes first.
     pub(super) fn test_time(&self, open: &Open) -> Option<Instant> {
-        let (first, max) = if self.client.is_guest() { GUEST_SILENCE } else { SILENCE };
+        let (first, max) = if self.client.is_secondary() { SECONDARY_SILENCE } else { SILENCE };
         let silence =
             if has_sole_subscription(self.client) { max } else { doubled(first, self.tests, max) };
         (open.is_live && self.test.is_none()).then(|| open.signs.quiet_since + silence)
@@ -305,9 +305,9 @@ impl Tester<'_> {
         match fetch.for_each(|event| events.push(event)).await {
             Ok(Answer::Complete { .. }) => Ok(events),
             Ok(Answer::Partial(_)) if !events.is_empty() => Ok(events),
-            Ok(Answer::Refused(Cause::Closed(_) | Cause::Notice(_) | Cause::Silent(_))) => {
-                Err(Finding::Lost)
-            }
+            Ok(Answer::Refused(
+                RequestFailure::Closed(_) | RequestFailure::Notice(_) | RequestFailure::Silent(_),
+            )) => Err(Finding::Lost),
             Ok(Answer::Partial(_) | Answer::Refused(_)) | Err(_) => Err(Finding::Unknown),
         }
     }

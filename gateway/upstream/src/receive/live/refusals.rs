@@ -7,7 +7,7 @@ use nostr_gateway_sys::backoff::doubled;
 use tokio::time::Instant;
 
 use super::{LiveEvent, LiveSubscriptions, Open};
-use crate::relays::{Cause, Diagnosis};
+use crate::relays::{Diagnosis, RequestFailure};
 
 /// The first delay after the relay closed a subscription; doubled after each further time.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
@@ -20,11 +20,11 @@ const MAX_QUIET_RETRIES: u32 = 4;
 /// A subscription that the relay has refused, with the query of each filter.
 pub(super) struct Refusal {
     parts: Vec<QueryPartId>,
-    cause: Cause,
+    cause: RequestFailure,
 }
 
 impl LiveSubscriptions<'_> {
-    pub(super) fn closed(&mut self, at: usize, cause: Cause) {
+    pub(super) fn closed(&mut self, at: usize, cause: RequestFailure) {
         let Open { subscription, filters, opened, is_live, .. } = self.open.swap_remove(at);
         if opened.elapsed() >= STABLE_AFTER {
             self.ends = 0;
@@ -96,13 +96,15 @@ impl LiveSubscriptions<'_> {
     }
 }
 
-pub(super) fn describe(cause: &Cause) -> String {
+pub(super) fn describe(cause: &RequestFailure) -> String {
     match cause {
-        Cause::Silent(timeout) => {
+        RequestFailure::Silent(timeout) => {
             format!("the relay did not answer the subscription within {} s", timeout.as_secs())
         }
-        Cause::Notice(text) => format!("the relay closed the subscription: notice: {text}"),
-        Cause::RateLimited(text) | Cause::Closed(text) => {
+        RequestFailure::Notice(text) => {
+            format!("the relay closed the subscription: notice: {text}")
+        }
+        RequestFailure::RateLimited(text) | RequestFailure::Closed(text) => {
             format!("the relay closed the subscription: {text}")
         }
         cause => cause.to_string(),

@@ -19,9 +19,9 @@ use crate::{
     relays::{Connection, Count, Priority, is_countable},
 };
 
-/// How long after a live event the count follows. A guest has hundreds of relays.
+/// How long after a live event the count follows. There are hundreds of secondary relays.
 const DELAY: Duration = Duration::from_secs(300);
-const GUEST_DELAY: Duration = Duration::from_secs(3_600);
+const SECONDARY_DELAY: Duration = Duration::from_secs(3_600);
 /// With so many events, it follows at once.
 const MAX_EVENTS: usize = 20_000;
 
@@ -116,7 +116,7 @@ impl LiveSubscriptions<'_> {
     pub(super) fn count_time(&self, open: &Open) -> Option<Instant> {
         let delay = match open.tally.events.len() {
             MAX_EVENTS.. => Duration::ZERO,
-            _ if self.client.is_guest() => GUEST_DELAY,
+            _ if self.client.is_secondary() => SECONDARY_DELAY,
             _ => DELAY,
         };
         let waiting_since = open.tally.waiting_since?;

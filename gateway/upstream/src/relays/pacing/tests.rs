@@ -4,11 +4,12 @@ use futures_util::future::join_all;
 
 use super::*;
 
-fn request(priority: Priority, guest_filters: usize) -> Ticket {
-    Ticket { lane: Lane::Requests, priority, guest_filters }
+fn request(priority: Priority, secondary_filters: usize) -> Ticket {
+    Ticket { lane: Lane::Requests, priority, secondary_filters }
 }
 
-const EVENT: Ticket = Ticket { lane: Lane::Events, priority: Priority::Owner, guest_filters: 0 };
+const EVENT: Ticket =
+    Ticket { lane: Lane::Events, priority: Priority::Owner, secondary_filters: 0 };
 
 /// The milliseconds after which each of these messages, which wait together, is sent.
 async fn delays(pacing: &Pacing, tickets: &[Ticket]) -> Vec<u128> {
@@ -21,7 +22,7 @@ async fn delays(pacing: &Pacing, tickets: &[Ticket]) -> Vec<u128> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_guests_wait_before_the_relay_objects() {
+async fn only_secondary_connections_wait_before_the_relay_objects() {
     let pacing = Pacing::new();
     assert_eq!(delays(&pacing, &[request(Priority::History, 0); 500]).await, [0; 500]);
     pacing.set_software(Some("https://github.com/fiatjaf/pyramid"), true);
@@ -107,10 +108,10 @@ async fn settled_pace(ticket: Ticket, burst: f64, per_minute: f64) -> (u32, u32)
 
 #[tokio::test(start_paused = true)]
 async fn the_pace_widens_again_but_stays_below_a_limit_that_it_has_hit_repeatedly() {
-    for (guest_filters, burst, per_minute) in
+    for (secondary_filters, burst, per_minute) in
         [(1, 100.0, 20.0), (1, 30.0, 5.0), (1, 120.0, 80.0), (0, 120.0, 80.0), (0, 1.0, 120.0)]
     {
-        let ticket = request(Priority::History, guest_filters);
+        let ticket = request(Priority::History, secondary_filters);
         let (rate, refused) = settled_pace(ticket, burst, per_minute).await;
         assert!(
             refused == 0 && f64::from(rate) >= per_minute / 2.0,

@@ -14,7 +14,7 @@ use super::{
     request::{MAX_RATE_LIMITED, Step, StoredRequest},
 };
 use crate::relays::{
-    Cause, Connection, Priority, RelayClientError, Subscription,
+    Connection, Priority, RelayClientError, RequestFailure, Subscription,
     limits::{GUESS_TTL, LIMIT_TTL, Limit},
 };
 
@@ -46,7 +46,7 @@ pub enum Diagnosis {
 
 pub(in crate::relays) struct RefusedRequest {
     pub filters: Vec<Filter>,
-    pub cause: Cause,
+    pub cause: RequestFailure,
     /// It was refused before, and a probe has passed in between.
     pub is_repeated: bool,
     /// Subscriptions that were open beside it.
@@ -54,7 +54,7 @@ pub(in crate::relays) struct RefusedRequest {
 }
 
 impl RefusedRequest {
-    pub fn of(subscription: &Subscription, cause: Cause) -> Self {
+    pub fn of(subscription: &Subscription, cause: RequestFailure) -> Self {
         let filters = subscription.filters().to_vec();
         Self { filters, cause, is_repeated: false, others: subscription.others() }
     }
@@ -81,9 +81,9 @@ impl Connection {
     pub async fn diagnose(
         &self,
         subscription: Subscription,
-        cause: Cause,
+        cause: RequestFailure,
     ) -> Result<Diagnosis, RelayClientError> {
-        if !matches!(cause, Cause::Closed(_) | Cause::Notice(_)) {
+        if !matches!(cause, RequestFailure::Closed(_) | RequestFailure::Notice(_)) {
             return Ok(Diagnosis::Unknown);
         }
         let refused = RefusedRequest::of(&subscription, cause);
@@ -146,11 +146,11 @@ impl Prober<'_> {
         if self.accepts(filters).await? {
             return Ok(self.check_event_limit());
         }
-        if matches!(cause, Cause::Notice(_)) && self.is_notice_harmless().await? {
+        if matches!(cause, RequestFailure::Notice(_)) && self.is_notice_harmless().await? {
             return Ok(Diagnosis::Passed);
         }
         let control = self.connection.link().usage.lock().accepted_filter.clone();
-        if control.is_none() && self.is_closed_to_guests().await? {
+        if control.is_none() && self.requires_access().await? {
             return Ok(Diagnosis::RefusesAll);
         }
         if let Some(control) = control
@@ -164,9 +164,9 @@ impl Prober<'_> {
         self.bisect_filters().await
     }
 
-    /// Whether the relay demands access even for profiles and notes. Bisection would take all of a guest's requests.
-    async fn is_closed_to_guests(&self) -> Result<bool, Interruption> {
-        if !self.connection.is_guest() || !self.refused.cause.demands_access() {
+    /// Whether the relay demands access even for profiles and notes. Bisection would take all requests of secondary work.
+    async fn requires_access(&self) -> Result<bool, Interruption> {
+        if !self.connection.is_secondary() || !self.refused.cause.demands_access() {
             return Ok(false);
         }
         for kind in [0, 1] {
@@ -355,12 +355,16 @@ impl Prober<'_> {
             let is_accepted = loop {
                 match request.next().await? {
                     Step::Event(_) => {}
-                    Step::Failed(Cause::RateLimited(_)) => break None,
+                    Step::Failed(RequestFailure::RateLimited(_)) => break None,
                     Step::Failed(_) if request.subscription.has_shared_notice() => {
                         sleep(SHARED_NOTICE_DELAY.mul_f64(rand::random())).await;
                         break None;
                     }
-                    Step::Failed(Cause::Closed(_) | Cause::Notice(_) | Cause::Silent(_)) => {
+                    Step::Failed(
+                        RequestFailure::Closed(_)
+                        | RequestFailure::Notice(_)
+                        | RequestFailure::Silent(_),
+                    ) => {
                         break Some(false);
                     }
                     Step::Whole { .. } | Step::Failed(_) => break Some(true),

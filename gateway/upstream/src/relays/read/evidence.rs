@@ -22,7 +22,7 @@ use super::{
     known_events::LongestAnswer,
     request::{MAX_RATE_LIMITED, Step, StoredRequest},
 };
-use crate::relays::{Cause, Connection, Priority, RelayClientError};
+use crate::relays::{Connection, Priority, RelayClientError, RequestFailure};
 
 /// Before a request is repeated at a relay that has no known event.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const MAX_REPEATED: usize = 4;
 pub(in crate::relays) const MAX_ARRIVAL_DELAY_S: u64 = 60;
 
 /// Whether the answers are whole, or why that is in doubt.
-pub type Verdict = Result<(), Cause>;
+pub type Verdict = Result<(), RequestFailure>;
 
 /// Requests whose answers share their evidence. Use their events at once, but save no progress before
 /// [`Self::is_confirmed`] or [`Self::confirm`] says so.
@@ -57,7 +57,7 @@ struct State {
     waiting: Option<Doubt>,
     /// It stays here if its probe is cancelled.
     probed: Option<Doubt>,
-    failure: Option<Cause>,
+    failure: Option<RequestFailure>,
 }
 
 /// Answers that have no evidence yet.
@@ -117,7 +117,7 @@ impl Batch {
     }
 
     /// Why earlier answers are in doubt for good.
-    pub(in crate::relays) fn failure(&self) -> Option<Cause> {
+    pub(in crate::relays) fn failure(&self) -> Option<RequestFailure> {
         self.shared.state().failure.clone()
     }
 
@@ -156,7 +156,7 @@ impl Shared {
         let (received, cuts) = self.connection.stored_bytes_and_cuts();
         let mut state = self.state.lock();
         if state.waiting.take_if(|doubt| doubt.cuts != cuts).is_some() {
-            state.failure = Some(Cause::Cut);
+            state.failure = Some(RequestFailure::Cut);
         }
         state.waiting.take_if(|doubt| received >= doubt.due_bytes);
         state
@@ -257,7 +257,7 @@ impl Shared {
             Ok(times) if times.is_empty() => Ok(()),
             Ok(times) if times.iter().any(is_old) => Err(self.cut()),
             // The relay may be without fault, but the answers do not count.
-            Ok(_) => Err(Cause::Cut),
+            Ok(_) => Err(RequestFailure::Cut),
             Err(cause) => Err(cause),
         })
     }
@@ -267,7 +267,7 @@ impl Shared {
         &self,
         filters: Vec<Filter>,
         doubt: &Doubt,
-    ) -> Result<Result<Vec<u64>, Cause>, RelayClientError> {
+    ) -> Result<Result<Vec<u64>, RequestFailure>, RelayClientError> {
         let mut attempts = 0;
         loop {
             let mut request =
@@ -284,18 +284,18 @@ impl Shared {
             attempts += 1;
             match cause {
                 _ if self.connection.stored_bytes_and_cuts().1 != doubt.cuts => {
-                    return Ok(Err(Cause::Cut));
+                    return Ok(Err(RequestFailure::Cut));
                 }
-                Some(Cause::RateLimited(_)) if attempts <= MAX_RATE_LIMITED => {}
+                Some(RequestFailure::RateLimited(_)) if attempts <= MAX_RATE_LIMITED => {}
                 Some(cause) if times.is_empty() => return Ok(Err(cause)),
                 Some(_) | None => return Ok(Ok(times)),
             }
         }
     }
 
-    fn cut(&self) -> Cause {
+    fn cut(&self) -> RequestFailure {
         self.connection.record_cut(None);
-        Cause::Cut
+        RequestFailure::Cut
     }
 }
 

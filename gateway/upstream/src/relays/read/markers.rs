@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::request::{Step, StoredRequest};
 use crate::relays::{
-    Cause, Connection, Priority, RelayClientError, client::Document, limits::Limit,
+    Connection, Priority, RelayClientError, RequestFailure, client::Document, limits::Limit,
 };
 
 /// A marker comes with each answer, so a longer event is remembered only if it comes first.
@@ -151,7 +151,7 @@ impl Connection {
             loop {
                 match request.next().await? {
                     Step::Event(event) => events.push(event),
-                    Step::Whole { .. } | Step::Failed(Cause::RateLimited(_)) => break,
+                    Step::Whole { .. } | Step::Failed(RequestFailure::RateLimited(_)) => break,
                     Step::Failed(_) => return Ok(None),
                 }
             }

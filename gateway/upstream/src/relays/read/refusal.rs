@@ -19,7 +19,7 @@ const MIN_NAMED_BUDGET: usize = 16 * 1_024;
 
 /// Why a request has no whole answer. The texts are the relay's, shortened and printable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Cause {
+pub enum RequestFailure {
     #[error("the relay refused the request: {0}")]
     RateLimited(String),
     #[error("the relay refused the request: {0}")]
@@ -42,7 +42,7 @@ pub enum Cause {
     Cut,
 }
 
-impl Cause {
+impl RequestFailure {
     /// The relay's own words, if it has given any.
     pub fn text(&self) -> Option<&str> {
         match self {

@@ -7,7 +7,7 @@ use tokio::{sync::MutexGuard, time::Instant};
 
 use super::markers::Marker;
 use crate::relays::{
-    Cause, Connection, Priority, RelayClientError, Reply, Subscription, limits::Limit,
+    Connection, Priority, RelayClientError, Reply, RequestFailure, Subscription, limits::Limit,
 };
 
 /// Total time that a relay may take for one request.
@@ -23,7 +23,7 @@ pub(in crate::relays) enum Step {
     Whole {
         is_exhaustive: bool,
     },
-    Failed(Cause),
+    Failed(RequestFailure),
 }
 
 pub(in crate::relays) struct StoredRequest<'c> {
@@ -170,7 +170,8 @@ impl<'c> StoredRequest<'c> {
         let stalled = self.connection.stalled();
         let Some(reply) = self.connection.in_time(self.subscription.next()).await else {
             let has_begun = self.events > 0 || self.subscription.mismatched() > 0;
-            let cause = if has_begun { Cause::NoEose } else { self.subscription.silence() };
+            let cause =
+                if has_begun { RequestFailure::NoEose } else { self.subscription.silence() };
             return Ok(Step::Failed(cause));
         };
         self.waited += started_at.elapsed().saturating_sub(self.connection.stalled() - stalled);
@@ -181,7 +182,9 @@ impl<'c> StoredRequest<'c> {
             }
             Some(Reply::Eose { is_exhaustive }) => Ok(Step::Whole { is_exhaustive }),
             // chorus ends a request for ids like this, because no further events can match.
-            Some(Reply::Refused(Cause::Closed(text))) if text.is_empty() && self.ids.is_some() => {
+            Some(Reply::Refused(RequestFailure::Closed(text)))
+                if text.is_empty() && self.ids.is_some() =>
+            {
                 Ok(Step::Whole { is_exhaustive: false })
             }
             Some(Reply::Refused(cause)) => Ok(Step::Failed(cause)),
@@ -209,13 +212,13 @@ impl<'c> StoredRequest<'c> {
         }
     }
 
-    fn misbehavior(&self) -> Option<Cause> {
+    fn misbehavior(&self) -> Option<RequestFailure> {
         if self.events >= self.max_events {
-            Some(Cause::Endless)
+            Some(RequestFailure::Endless)
         } else if self.waited > REQUEST_TIMEOUT {
-            Some(Cause::Slow)
+            Some(RequestFailure::Slow)
         } else if self.subscription.mismatched() > self.max_events {
-            Some(Cause::Mismatched)
+            Some(RequestFailure::Mismatched)
         } else {
             None
         }

@@ -14,7 +14,7 @@ use super::{
     request::{MAX_RATE_LIMITED, Step, StoredRequest},
 };
 use crate::relays::{
-    Cause, Connection, Priority, RelayClientError,
+    Connection, Priority, RelayClientError, RequestFailure,
     limits::{GUESS_TTL, LIMIT_TTL, Limit},
 };
 
@@ -216,7 +216,7 @@ impl Test<'_> {
                     }
                     Step::Event(_) => {}
                     Step::Whole { .. } => return Ok(found),
-                    Step::Failed(Cause::RateLimited(_)) => break,
+                    Step::Failed(RequestFailure::RateLimited(_)) => break,
                     Step::Failed(_) => return Ok(Found::Unknown),
                 }
             }

@@ -18,7 +18,7 @@ use super::{
     refusal::{is_over_read_budget, named_read_budget},
 };
 use crate::relays::{
-    Cause, Connection, Priority, RelayClientError,
+    Connection, Priority, RelayClientError, RequestFailure,
     client::{Item, Notice, Request},
     is_rate_limit,
     link::Client,
@@ -33,7 +33,7 @@ pub enum Reply {
     /// All stored events have been sent. `is_exhaustive`: the relay says that it has no others (NIP-67).
     Eose { is_exhaustive: bool },
     /// The subscription is of no further use.
-    Refused(Cause),
+    Refused(RequestFailure),
 }
 
 enum Items {
@@ -140,12 +140,12 @@ impl Subscription {
     }
 
     /// Explains a missing answer, and tests whether the connection is dead.
-    pub fn silence(&self) -> Cause {
+    pub fn silence(&self) -> RequestFailure {
         if self.connection.relay().pacing.has_notice_since(self.sent_at) {
-            return Cause::RateLimited("it has asked us to slow down".to_owned());
+            return RequestFailure::RateLimited("it has asked us to slow down".to_owned());
         }
         self.connection.link().check_alive();
-        Cause::Silent(self.connection.answer_timeout())
+        RequestFailure::Silent(self.connection.answer_timeout())
     }
 
     pub fn filters(&self) -> &[Filter] {
@@ -189,15 +189,15 @@ impl Subscription {
             Item::Eose { complete, notice } => self.read_eose(complete, notice),
             Item::Closed(reason) if is_over_read_budget(&reason) => {
                 self.connection.record_cut(named_read_budget(&reason));
-                Reply::Refused(Cause::RateLimited(reason))
+                Reply::Refused(RequestFailure::RateLimited(reason))
             }
             Item::Closed(reason) if is_rate_limit(&reason) => {
                 // One that was live counts from now.
                 let sent_at = if self.has_answer { Instant::now() } else { self.sent_at };
                 self.connection.relay().pacing.record_objection(Lane::Requests, sent_at);
-                Reply::Refused(Cause::RateLimited(reason))
+                Reply::Refused(RequestFailure::RateLimited(reason))
             }
-            Item::Closed(reason) => Reply::Refused(Cause::Closed(reason)),
+            Item::Closed(reason) => Reply::Refused(RequestFailure::Closed(reason)),
             Item::Notice(text) => Reply::Refused(notice_cause(text)),
         };
         if !std::mem::replace(&mut self.has_answer, true) {
@@ -275,8 +275,12 @@ impl Subscription {
     }
 }
 
-fn notice_cause(text: String) -> Cause {
-    if is_rate_limit(&text) { Cause::RateLimited(text) } else { Cause::Notice(text) }
+fn notice_cause(text: String) -> RequestFailure {
+    if is_rate_limit(&text) {
+        RequestFailure::RateLimited(text)
+    } else {
+        RequestFailure::Notice(text)
+    }
 }
 
 impl Drop for Subscription {

@@ -147,7 +147,7 @@ impl Connection {
             return self.rate_limited(&SLOW_DOWN);
         }
 
-        let ticket = Ticket { lane: Lane::Events, priority, guest_filters: 0 };
+        let ticket = Ticket { lane: Lane::Events, priority, secondary_filters: 0 };
         if let Err(why) = self.wait_for_turn(ticket).await {
             return later(Delay::ConnectionLost, &why, Duration::ZERO);
         }

@@ -2,12 +2,12 @@
 
 mod callers;
 mod connections;
-mod guest;
 mod habits;
 mod limits;
 mod restart;
 mod samples;
 mod scene;
+mod secondary;
 mod table;
 
 use std::time::Duration;

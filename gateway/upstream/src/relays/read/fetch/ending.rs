@@ -4,7 +4,7 @@ use nostr_gateway_protocol::Filter;
 
 use super::{Evidence, Fetch, MAX_RESTARTS};
 use crate::relays::{
-    Cause, Count, Priority, RelayClientError,
+    Count, Priority, RelayClientError, RequestFailure,
     read::{evidence::Verdict, request::EndedRequest},
 };
 
@@ -82,7 +82,7 @@ impl Fetch<'_> {
             _ if is_exhaustive || request.is_full => Ok(()),
             Some(marker) if !request.has_marker_come => {
                 Box::pin(self.connection.explain_missing(marker)).await?;
-                Err(Cause::Cut)
+                Err(RequestFailure::Cut)
             }
             Some(_) if !self.may_have_gap() => {
                 self.connection.relay().meter.lock().record_evidence();
@@ -91,7 +91,7 @@ impl Fetch<'_> {
             _ => self.require_evidence(filters, events).await?,
         };
 
-        if verdict == Err(Cause::Cut) && has_marker {
+        if verdict == Err(RequestFailure::Cut) && has_marker {
             self.repeat_or_give_up(events);
         } else if let Err(cause) = verdict {
             self.give_up(cause);
@@ -110,7 +110,7 @@ impl Fetch<'_> {
         let may_repeat = events < MIN_USEFUL_EVENTS
             && self.restarts < MAX_RESTARTS
             && self.batch().failure().is_none();
-        if may_repeat { self.restarts += 1 } else { self.give_up(Cause::Cut) }
+        if may_repeat { self.restarts += 1 } else { self.give_up(RequestFailure::Cut) }
     }
 
     /// strfry answers in parts, and a budget cuts each part by itself. So short events, and the marker, can follow a cut.

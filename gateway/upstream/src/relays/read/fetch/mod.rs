@@ -15,7 +15,7 @@ use super::{
     request::{MAX_RATE_LIMITED, Step, StoredRequest},
 };
 use crate::relays::{
-    Batch, Cause, Connection, Count, Diagnosis, Priority, RelayClientError, RequestLimits,
+    Batch, Connection, Count, Diagnosis, Priority, RelayClientError, RequestFailure, RequestLimits,
 };
 
 /// Filters per request, even if the relay allows more.
@@ -40,9 +40,9 @@ pub enum Answer {
     /// In a [`Batch`], this holds only once that is confirmed.
     Complete { is_exhaustive: bool },
     /// Events may be missing.
-    Partial(Cause),
+    Partial(RequestFailure),
     /// No filter was answered.
-    Refused(Cause),
+    Refused(RequestFailure),
 }
 
 /// What a fetch yields.
@@ -88,7 +88,7 @@ pub struct Fetch<'c> {
     has_events: bool,
     mismatched: u64,
     /// Why the answer is not complete.
-    cause: Option<Cause>,
+    cause: Option<RequestFailure>,
 }
 
 impl Connection {
@@ -202,12 +202,14 @@ impl<'c> Fetch<'c> {
         self.advance(filters);
     }
 
-    async fn end_failed_request(&mut self, cause: Cause) -> Result<(), RelayClientError> {
+    async fn end_failed_request(&mut self, cause: RequestFailure) -> Result<(), RelayClientError> {
         let Some(request) = self.request.take() else { return Ok(()) };
         self.mismatched += request.subscription.mismatched();
 
         // The marker may be what the relay objects to.
-        if request.marker.is_some() && matches!(cause, Cause::Closed(_) | Cause::Notice(_)) {
+        if request.marker.is_some()
+            && matches!(cause, RequestFailure::Closed(_) | RequestFailure::Notice(_))
+        {
             self.may_use_markers = false;
             return Ok(());
         }
@@ -253,13 +255,16 @@ impl<'c> Fetch<'c> {
             return Ok(true);
         };
         if let Err(cause) = batch.confirm().await?
-            && self.cause.as_ref().is_none_or(Cause::is_forbidden)
+            && self.cause.as_ref().is_none_or(RequestFailure::is_forbidden)
         {
             self.cause = Some(cause);
         }
 
         // With events, the caller can ask for less.
-        if self.cause != Some(Cause::Cut) || self.has_events || self.restarts == MAX_RESTARTS {
+        if self.cause != Some(RequestFailure::Cut)
+            || self.has_events
+            || self.restarts == MAX_RESTARTS
+        {
             return Ok(true);
         }
         self.restarts += 1;
@@ -298,17 +303,21 @@ impl<'c> Fetch<'c> {
     }
 
     /// Ends the fetch, because further requests would fare no better.
-    fn give_up(&mut self, cause: Cause) {
+    fn give_up(&mut self, cause: RequestFailure) {
         self.pending.clear();
         self.cause = Some(cause);
     }
 
     async fn handle_failure(&mut self, refused: RefusedRequest) -> Result<(), RelayClientError> {
         match &refused.cause {
-            Cause::RateLimited(_) if self.rate_limited < MAX_RATE_LIMITED => self.rate_limited += 1,
-            Cause::NoEose if !self.is_repeated => self.is_repeated = true,
-            Cause::Closed(_) | Cause::Notice(_) => return self.handle_refusal(refused).await,
-            Cause::Silent(_) if self.may_be_too_large(&refused.filters) => {
+            RequestFailure::RateLimited(_) if self.rate_limited < MAX_RATE_LIMITED => {
+                self.rate_limited += 1
+            }
+            RequestFailure::NoEose if !self.is_repeated => self.is_repeated = true,
+            RequestFailure::Closed(_) | RequestFailure::Notice(_) => {
+                return self.handle_refusal(refused).await;
+            }
+            RequestFailure::Silent(_) if self.may_be_too_large(&refused.filters) => {
                 return self.handle_refusal(refused).await;
             }
             _ => self.give_up(refused.cause),
@@ -336,7 +345,7 @@ impl<'c> Fetch<'c> {
             }
             Diagnosis::Passed if !self.is_repeated => self.is_repeated = true,
             Diagnosis::RefusesAll => self.give_up(cause),
-            _ if matches!(cause, Cause::Silent(_)) => self.give_up(cause),
+            _ if matches!(cause, RequestFailure::Silent(_)) => self.give_up(cause),
             // A filter that it refuses must not cost the others.
             _ if filters.len() > 1 => self.max_filters = 1,
             _ => {
@@ -346,7 +355,7 @@ impl<'c> Fetch<'c> {
                     self.pending.clear();
                 }
                 // A rule against one filter must not hide a failure on another.
-                if self.cause.as_ref().is_none_or(Cause::is_forbidden) {
+                if self.cause.as_ref().is_none_or(RequestFailure::is_forbidden) {
                     self.cause = Some(cause);
                 }
             }

@@ -76,21 +76,21 @@ impl RuleTarget {
         }
     }
 
-    fn allow(self, reason: String) -> Result<Request, ModeratorError> {
+    fn allow(self, reason: String) -> Result<Request, RuleChangeError> {
         match self {
             Self::Key(key) => Ok(Request::Rights(RightsChange::Grant(Right::Listed(key), reason))),
             Self::Event(id) => {
                 Ok(Request::Rules(Change::moving(id, Some(BannedEvents), AllowedEvents, &reason)))
             }
-            Self::Address(_) | Self::Peer(_) => Err(ModeratorError::NoAllowList),
+            Self::Address(_) | Self::Peer(_) => Err(RuleChangeError::NoAllowList),
         }
     }
 
-    fn unallow(self) -> Result<Request, ModeratorError> {
+    fn unallow(self) -> Result<Request, RuleChangeError> {
         match self {
             Self::Key(key) => Ok(Request::Rights(RightsChange::Revoke(Right::Listed(key)))),
             Self::Event(id) => Ok(Request::Rules(Change::taking(id, &[AllowedEvents]))),
-            Self::Address(_) | Self::Peer(_) => Err(ModeratorError::NoAllowList),
+            Self::Address(_) | Self::Peer(_) => Err(RuleChangeError::NoAllowList),
         }
     }
 
@@ -139,7 +139,7 @@ impl fmt::Display for RuleTarget {
 
 /// Why a rule was not changed, or not all of its effects followed.
 #[derive(Debug, thiserror::Error)]
-pub enum ModeratorError {
+pub enum RuleChangeError {
     #[error(transparent)]
     Rights(#[from] RightsError),
     #[error("addresses and peers have no list of allowed ones; `unban` lifts a ban")]
@@ -164,7 +164,7 @@ pub struct BanEffects {
 }
 
 /// Changes the operator's rules.
-pub struct Moderator {
+pub struct RuleEditor {
     pub moderation: Arc<Moderation>,
     pub rights: Arc<RightsWriter>,
     pub ingest: Ingest,
@@ -178,7 +178,7 @@ pub struct Moderator {
     pub tasks: Option<Tasks>,
 }
 
-impl Moderator {
+impl RuleEditor {
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
         self.rights.rights().snapshot()
     }
@@ -192,7 +192,7 @@ impl Moderator {
         actor: Actor,
         target: RuleTarget,
         reason: String,
-    ) -> Result<BanEffects, ModeratorError> {
+    ) -> Result<BanEffects, RuleChangeError> {
         self.shared(target.ban(reason.clone()), self.ban_here(actor, target, reason, true)).await
     }
 
@@ -202,12 +202,12 @@ impl Moderator {
         target: RuleTarget,
         reason: String,
         removes: bool,
-    ) -> Result<BanEffects, ModeratorError> {
+    ) -> Result<BanEffects, RuleChangeError> {
         let details = json!({ target.field(): target.to_string(), "reason": reason });
         let applied = self.apply(actor, "ban", details, target.ban(reason.clone())).await;
         let (mut entry, disconnected) = applied.map_err(|error| match (error, target) {
-            (ModeratorError::Rights(why @ RightsError::Unsaved(_)), RuleTarget::Key(_)) => {
-                ModeratorError::NotRemoved(format!("{why}; repeat the ban to remove them"))
+            (RuleChangeError::Rights(why @ RightsError::Unsaved(_)), RuleTarget::Key(_)) => {
+                RuleChangeError::NotRemoved(format!("{why}; repeat the ban to remove them"))
             }
             (error, _) => error,
         })?;
@@ -220,7 +220,7 @@ impl Moderator {
         tracing::info!(reason, deleted, disconnected = clients, by, "banned {field} {target}");
         entry.details["deleted"] = deleted.into();
         entry.finish(if removed.is_ok() { Ending::Done } else { Ending::Failed }).await;
-        let deleted = removed.map_err(ModeratorError::NotRemoved)?;
+        let deleted = removed.map_err(RuleChangeError::NotRemoved)?;
         if removes {
             self.remove_again_later(target);
         }
@@ -231,11 +231,11 @@ impl Moderator {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn unban(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
+    pub async fn unban(&self, actor: Actor, target: RuleTarget) -> Result<(), RuleChangeError> {
         self.shared(target.unban(), self.unban_here(actor, target)).await
     }
 
-    async fn unban_here(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
+    async fn unban_here(&self, actor: Actor, target: RuleTarget) -> Result<(), RuleChangeError> {
         let details = json!({ target.field(): target.to_string() });
         let (entry, _) = self.apply(actor, "unban", details, target.unban()).await?;
         entry.finish(Ending::Done).await;
@@ -253,7 +253,7 @@ impl Moderator {
         actor: Actor,
         target: RuleTarget,
         reason: String,
-    ) -> Result<(), ModeratorError> {
+    ) -> Result<(), RuleChangeError> {
         self.shared(target.allow(reason.clone())?, self.allow_here(actor, target, reason)).await
     }
 
@@ -262,7 +262,7 @@ impl Moderator {
         actor: Actor,
         target: RuleTarget,
         reason: String,
-    ) -> Result<(), ModeratorError> {
+    ) -> Result<(), RuleChangeError> {
         let details = json!({ target.field(): target.to_string(), "reason": reason });
         let (entry, _) = self.apply(actor, "allow", details, target.allow(reason.clone())?).await?;
         entry.finish(Ending::Done).await;
@@ -271,7 +271,7 @@ impl Moderator {
             && let Some(outcome) = self.ingest.approve(&*self.reviews, id).await?
             && let Some(reason) = outcome.refusal()
         {
-            return Err(ModeratorError::NotApproved(reason.clone()));
+            return Err(RuleChangeError::NotApproved(reason.clone()));
         }
         Ok(())
     }
@@ -280,11 +280,11 @@ impl Moderator {
     ///
     /// # Errors
     /// For an address, and when the store fails.
-    pub async fn unallow(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
+    pub async fn unallow(&self, actor: Actor, target: RuleTarget) -> Result<(), RuleChangeError> {
         self.shared(target.unallow()?, self.unallow_here(actor, target)).await
     }
 
-    async fn unallow_here(&self, actor: Actor, target: RuleTarget) -> Result<(), ModeratorError> {
+    async fn unallow_here(&self, actor: Actor, target: RuleTarget) -> Result<(), RuleChangeError> {
         let details = json!({ target.field(): target.to_string() });
         let (entry, disconnected) =
             self.apply(actor, "unallow", details, target.unallow()?).await?;
@@ -300,7 +300,7 @@ impl Moderator {
         action: &'static str,
         details: Value,
         change: Change,
-    ) -> Result<(), ModeratorError> {
+    ) -> Result<(), RuleChangeError> {
         let request = Request::Rules(change.clone());
         self.shared(request, self.change_here(actor, action, details, change)).await
     }
@@ -311,7 +311,7 @@ impl Moderator {
         action: &'static str,
         details: Value,
         change: Change,
-    ) -> Result<(), ModeratorError> {
+    ) -> Result<(), RuleChangeError> {
         let (entry, _) = self.apply(actor, action, details, Request::Rules(change)).await?;
         entry.finish(Ending::Done).await;
         Ok(())
@@ -324,7 +324,7 @@ impl Moderator {
         action: &'static str,
         details: Value,
         request: Request,
-    ) -> Result<(AuditEntry, usize), ModeratorError> {
+    ) -> Result<(AuditEntry, usize), RuleChangeError> {
         let entry = self.audit.begin(actor, action, details);
         let error = match self.run(request).await {
             Ok(disconnected) => return Ok((entry, disconnected)),
@@ -332,7 +332,7 @@ impl Moderator {
         };
 
         // An unsaved revocation applies, so it is recorded.
-        if matches!(error, ModeratorError::Rights(RightsError::Unsaved(_))) {
+        if matches!(error, RuleChangeError::Rights(RightsError::Unsaved(_))) {
             entry.finish(Ending::Failed).await;
         } else {
             entry.discard();
@@ -340,7 +340,7 @@ impl Moderator {
         Err(error)
     }
 
-    async fn run(&self, request: Request) -> Result<usize, ModeratorError> {
+    async fn run(&self, request: Request) -> Result<usize, RuleChangeError> {
         match request {
             Request::Rights(change) => Ok(self.rights.change(change).await?.disconnected),
             Request::Rules(change) => Ok(self.moderation.change(change).await.map(|()| 0)?),

@@ -12,7 +12,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{EventId, Network, PublicKey};
 use serde_json::json;
 
-use super::{Moderator, ModeratorError, Request, RuleTarget};
+use super::{Request, RuleChangeError, RuleEditor, RuleTarget};
 
 impl Request {
     /// What it says about each list that replicas share.
@@ -77,7 +77,7 @@ fn target_list(list: DecisionList, item: &str) -> Option<TargetList> {
     }
 }
 
-impl Moderator {
+impl RuleEditor {
     /// Applies a replica's decision about rights or rules, with the guards of a command, unless a later one is known.
     ///
     /// # Errors
@@ -89,10 +89,10 @@ impl Moderator {
         }
 
         let is_refused = match self.apply_decision(Actor::Replica(peer), &decision).await {
-            Ok(()) | Err(ModeratorError::NotApproved(_)) => false,
+            Ok(()) | Err(RuleChangeError::NotApproved(_)) => false,
             Err(
-                error @ (ModeratorError::Rights(RightsError::Refused(_))
-                | ModeratorError::Change(ChangeError::Full | ChangeError::Malformed(..))),
+                error @ (RuleChangeError::Rights(RightsError::Refused(_))
+                | RuleChangeError::Change(ChangeError::Full | ChangeError::Malformed(..))),
             ) => {
                 let list = &decision.list;
                 tracing::warn!(list, replica = %peer, "refused the decision of a replica: {error}");
@@ -107,7 +107,7 @@ impl Moderator {
         &self,
         actor: Actor,
         decision: &OperatorDecision,
-    ) -> Result<(), ModeratorError> {
+    ) -> Result<(), RuleChangeError> {
         // That of a later release is only passed on.
         let Some(list) = DecisionList::named(&decision.list) else { return Ok(()) };
         let OperatorDecision { item, text, removes, .. } = decision.clone();
@@ -143,20 +143,20 @@ impl Moderator {
     pub(super) async fn shared<T>(
         &self,
         request: Request,
-        change: impl Future<Output = Result<T, ModeratorError>>,
-    ) -> Result<T, ModeratorError> {
+        change: impl Future<Output = Result<T, RuleChangeError>>,
+    ) -> Result<T, RuleChangeError> {
         let _turn = self.turn.lock().await;
         let result = change.await;
 
         if matches!(
             result,
-            Ok(_) | Err(ModeratorError::NotApproved(_) | ModeratorError::NotRemoved(_))
+            Ok(_) | Err(RuleChangeError::NotApproved(_) | RuleChangeError::NotRemoved(_))
         ) {
             let recorded = self.decisions.record(request.list_changes()).await;
 
             // A failure of the change itself says more, and also asks for a repeat.
-            if !matches!(result, Err(ModeratorError::NotRemoved(_))) {
-                recorded.map_err(ModeratorError::NotShared)?;
+            if !matches!(result, Err(RuleChangeError::NotRemoved(_))) {
+                recorded.map_err(RuleChangeError::NotShared)?;
             }
         }
         result

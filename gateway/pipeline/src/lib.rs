@@ -100,7 +100,7 @@ pub use traits::{
         error::StoreError,
         events::{
             Count, DiscardReason, EphemeralEvent, EventReader, EventWriter, IdSet, LogEntry,
-            Presence, Removal, Scope, Seq, Span, TopicIds, Write, WriteOutcome,
+            Presence, Removal, Scope, Seq, Span, Tombstone, TopicIds, Write, WriteOutcome,
         },
         follows::{FollowStore, SavedGroup},
         kv::{KvChange, KvPair, KvStore, Namespace},

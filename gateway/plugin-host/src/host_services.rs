@@ -4,7 +4,8 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
     AuthorStats, Budgets, KvChange, KvPair, KvStore, Lookup, LookupBudget, LookupError, Owners,
-    PrivateTopics, StoreError, StreamScopes, metrics::Metrics, traits::plugins::http::HttpClient,
+    PrivateTopics, StoreError, StreamScopes, metrics::Metrics, refetch::retry::Retries,
+    traits::plugins::http::HttpClient,
 };
 use nostr_gateway_protocol::PublicKey;
 
@@ -26,6 +27,8 @@ pub struct HostServices {
     pub owners: Owners,
     /// Has the known authors.
     pub budgets: Budgets,
+    /// Takes the requests of plugins to fetch refused events again.
+    pub retries: Arc<Retries>,
     pub private: PrivateTopics,
     pub http: Arc<dyn HttpClient>,
     pub http_rates: Arc<DomainRates>,
@@ -50,6 +53,7 @@ impl HostServices {
             scopes: StreamScopes::default(),
             owners: Owners::default(),
             budgets: Budgets::default(),
+            retries: Arc::default(),
             private: PrivateTopics::default(),
             http: Arc::new(ScriptedHttp::default()),
             http_rates: Arc::default(),

@@ -106,6 +106,7 @@ impl GatewayCore {
             budget: Duration::from_millis(config.plugins.budget_ms),
             owners: store.owners().clone(),
             budgets: store.budgets(),
+            retries: store.retries(),
             private: private.clone(),
             scopes: StreamScopes::default(),
             http: Arc::new(client_options.clone()),

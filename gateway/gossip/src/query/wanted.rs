@@ -60,7 +60,7 @@ impl Wanted {
 /// Keeps [`Requester::wanted`] up to date.
 pub(super) async fn run(requester: &Requester) {
     let mut changes = requester.ingest.budgets().authors().follows();
-    let mut releases = requester.ingest.budgets().retries().released();
+    let mut releases = requester.ingest.retries().released();
     loop {
         let follows = changes.borrow_and_update().clone();
         let keys = authors(requester, &follows).await;
@@ -85,7 +85,7 @@ pub(super) async fn run(requester: &Requester) {
 /// The authors that peers may learn of. A user that is no owner counts only with a public event, because the key
 /// may be known only in private topics.
 async fn authors(requester: &Requester, follows: &Follows) -> Vec<PublicKey> {
-    let owners = requester.ingest.budgets().owners();
+    let owners = requester.ingest.owners();
     let (mut roots, users): (Vec<PublicKey>, Vec<PublicKey>) =
         follows.roots.iter().copied().partition(|key| owners.contains(key));
     if !users.is_empty() {

@@ -58,7 +58,7 @@ impl TopicSync {
             SyncSchedule::new(self.sync_context.start.me, self.sync_context.start.interval);
         let mut running = FuturesUnordered::new();
         let mut hints = FuturesUnordered::new();
-        let mut releases = self.sync_context.start.ingest.budgets().retries().released();
+        let mut releases = self.sync_context.start.ingest.retries().released();
         let mut old_events = pin!(this.report_old_events());
         loop {
             let now = Instant::now();
@@ -256,7 +256,7 @@ impl TopicSync {
             }
             SyncTrigger::Gained(from, age_s) => {
                 if self.topic_sync.has_echoed.swap(false, Ordering::AcqRel) {
-                    self.sync_context.start.ingest.budgets().retries().next_generation();
+                    self.sync_context.start.ingest.retries().next_generation();
                 }
                 let supports_sync =
                     |peer: &EndpointId| self.topic_sync.state.supports_sync(peer) != Some(false);

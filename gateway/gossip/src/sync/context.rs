@@ -317,7 +317,7 @@ impl SyncContext {
     /// changes only when events may be stored that were reported as discarded.
     pub fn state(&self, topic: &TopicName) -> [u8; 16] {
         let mut state = [0; 16];
-        let generation = self.start.ingest.budgets().retries().generation();
+        let generation = self.start.ingest.retries().generation();
         state[..8].copy_from_slice(&self.instance.wrapping_add(generation).to_be_bytes());
         state[8..].copy_from_slice(&self.start.reader.version(topic).to_be_bytes());
         state

@@ -34,7 +34,7 @@ pub use meter::Meter;
 
 use crate::{
     Candidate, Origin, Outcome, Owners, PeerId, PrivateTopics, Target, Viewer,
-    event::refusals::Cause, refetch::retry::Retries, rights::owners::MAX_FRESH_AGE_S,
+    event::refusals::Cause, rights::owners::MAX_FRESH_AGE_S,
 };
 
 const OVER_BUDGET: &str = "over the budget for strangers (budget.strangers_bytes)";
@@ -84,7 +84,6 @@ pub struct Budgets(Arc<Shared>);
 struct Shared {
     owners: Owners,
     authors: Authors,
-    retries: Retries,
     limits: OnceLock<BudgetLimits>,
     /// By [`BudgetLimits::group`].
     meters: Mutex<HashMap<Option<TopicName>, Meter>>,
@@ -126,10 +125,6 @@ impl Budgets {
 
     pub fn authors(&self) -> &Authors {
         &self.0.authors
-    }
-
-    pub fn retries(&self) -> &Retries {
-        &self.0.retries
     }
 
     /// The class that an event has at least, because of its author.

@@ -66,7 +66,7 @@ impl Ingest {
         let origin = Origin::of_log_name(&held.origin);
         // Record the retry before deleting the event, so that a crash in between cannot lose the event.
         if matches!(origin, Origin::Upstream { .. }) {
-            let retries = self.budgets().retries();
+            let retries = self.retries();
             let waited = held.received_at..unix_now();
             let retry = retries.stream_retry(&held.origin, waited, reason.prefix);
             queue.record_stream_refusal(held.event.id, plugin.to_owned(), retry).await?;

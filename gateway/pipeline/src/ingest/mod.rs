@@ -34,11 +34,13 @@ use super::{
     placement::WayIn,
 };
 use crate::{
+    Owners,
     event::{
         origin::Origin,
         refusals::{Cause, Refusals, Subject},
     },
     metrics::Metrics,
+    refetch::retry::Retries,
 };
 use answer::{Answer, Successor};
 use event_metrics::Arrival;
@@ -84,6 +86,7 @@ pub struct StartIngest {
 pub struct Ingest {
     limits: Arc<Limits>,
     budgets: Budgets,
+    retries: Arc<Retries>,
     writer: Arc<dyn EventWriter>,
     moderation: Arc<Moderation>,
     own_urls: Arc<OwnUrls>,
@@ -132,6 +135,14 @@ impl Ingest {
         &self.budgets
     }
 
+    pub fn retries(&self) -> &Retries {
+        &self.retries
+    }
+
+    pub fn owners(&self) -> &Owners {
+        self.budgets.owners()
+    }
+
     /// The oldest `created_at` that the limits currently accept; Unix seconds.
     pub fn oldest_accepted(&self) -> u64 {
         self.limits.earliest(unix_now())
@@ -145,7 +156,7 @@ impl Ingest {
     /// A counter that increases with every change of the policy or the operator's rules. Events that were
     /// refused before may then be accepted.
     pub fn rules_version(&self) -> u64 {
-        let lifted = self.budgets.retries().refetch.lifted_count();
+        let lifted = self.retries.refetch.lifted_count();
         self.changes.load(Ordering::Acquire) + self.moderation.changes() + lifted
     }
 
@@ -216,6 +227,7 @@ impl Ingest {
         Ok(Self {
             limits: Arc::new(limits),
             budgets,
+            retries: writer.retries(),
             writer,
             moderation,
             own_urls: Arc::new(own_urls),

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::{
     Context, Decision, Direction, JoinedTopics, Placement, PolicyWorker, Presence, Related,
-    Removal, Routes, StoreError, Viewer, Withheld, Write, WriteOutcome,
+    Removal, Routes, StoreError, Tombstone, Viewer, Withheld, Write, WriteOutcome,
     config::LimitsConfig,
     event::{
         origin::PeerId,
@@ -231,7 +231,9 @@ async fn a_dropped_submission_releases_everything() {
 async fn outcomes_are_recorded_after_their_submitter_is_dropped() {
     let causes = Arc::<Causes>::default();
     let (ingest, writer) = pipeline_with(Refusals::new(causes.clone()));
-    for (content, outcome) in [("new", WriteOutcome::New(1)), ("deleted", WriteOutcome::Deleted)] {
+    for (content, outcome) in
+        [("new", WriteOutcome::New(1)), ("deleted", WriteOutcome::Tombstoned(Tombstone::Deleted))]
+    {
         assert!(ingest.submit(fetched(content)).now_or_never().is_none());
         let write = soon(writer.next_write()).await;
         (write.done)(Ok(outcome));

@@ -117,7 +117,7 @@ impl Shared {
 
     /// See [`RetryRequest`].
     pub fn request_retry(&self, plugin: &str, filter: Option<Filter>) {
-        self.services.budgets.retries().request(RetryRequest { plugin: plugin.to_owned(), filter });
+        self.services.retries.request(RetryRequest { plugin: plugin.to_owned(), filter });
     }
 
     /// Returns the current version of the chain.

@@ -41,7 +41,7 @@ fn is_requested(RetryRequest { plugin, filter }: &RetryRequest, row: &DiscardedR
 impl Maintenance {
     /// Reads the table only if a pause has ended, or a plugin has made a request. `now` is in Unix seconds.
     pub(super) fn retry(&mut self, now: u64) -> Result<(), StoreError> {
-        let requests = self.memory.budgets.retries().take_requests();
+        let requests = self.memory.retries.take_requests();
         let next = &self.memory.next_retry;
         let due = next.load(Ordering::Acquire);
         let has_refusals = due != u64::MAX;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Audience, EventReader, EventWriter, Placement, Presence, Scope, Write, WriteOutcome,
+    Audience, EventReader, EventWriter, Placement, Presence, Scope, Tombstone, Write, WriteOutcome,
 };
 use nostr_gateway_protocol::{Event, Filter, TopicName, VerifiedEvent, kinds, test_events::Author};
 use tokio::sync::oneshot;
@@ -302,7 +302,7 @@ async fn the_size_limit_covers_every_kind_and_deletions_stay_in_effect() {
         "",
     );
     bench.write(vec![request]).await;
-    assert_eq!(bench.presence(&deleted, &[]).await, Presence::Deleted);
+    assert_eq!(bench.presence(&deleted, &[]).await, Presence::Tombstoned(Tombstone::Deleted));
     for block in 0..6 {
         let list = |n: u64| {
             // One list per author.
@@ -407,7 +407,7 @@ async fn expired_events_are_removed_and_deletions_stay_in_effect() {
     bench.round().await;
     // The request is old and is removed, but the event that it deleted stays away.
     assert_eq!(bench.rows("events"), 1);
-    assert_eq!(bench.presence(&note, &[]).await, Presence::Deleted);
+    assert_eq!(bench.presence(&note, &[]).await, Presence::Tombstoned(Tombstone::Deleted));
     bench.write(vec![expiring(1)]).await;
     assert_eq!(bench.rows("events"), 2);
     let started = Instant::now();

@@ -18,7 +18,9 @@ use std::{
     thread::JoinHandle,
 };
 
-use nostr_gateway_pipeline::{Audience, Budgets, Owners, sending::LiveProgress};
+use nostr_gateway_pipeline::{
+    Audience, Budgets, Owners, refetch::retry::Retries, sending::LiveProgress,
+};
 use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::tasks;
 use parking_lot::Mutex;
@@ -40,6 +42,7 @@ use topic_versions::Versions;
 #[derive(Debug, Default)]
 pub(super) struct MemoryIndex {
     pub budgets: Budgets,
+    pub retries: Arc<Retries>,
     pub charged: ChargeAlarm,
     pub damage: Damage,
     /// Ids of events that are stored, or deleted by their author or the operator.

@@ -1,6 +1,6 @@
 //! Duplicate and tombstone checks, which the pipeline's worker threads run before they verify an event.
 
-use nostr_gateway_pipeline::{Presence, Seq, StoreError};
+use nostr_gateway_pipeline::{Presence, Seq, StoreError, Tombstone};
 use nostr_gateway_protocol::{Event, TopicName, kinds};
 use rusqlite::Connection;
 
@@ -8,7 +8,7 @@ use crate::{
     events::{discarded, event_rows::row_of, topic_members::is_member},
     memory::{MemoryIndex, bloom::prefix},
     query::topic_number,
-    write::tombstones::{self, Tombstone},
+    write::tombstones,
 };
 
 /// Whether memory alone shows that the event is neither stored nor deleted, as for nearly every new one.
@@ -32,11 +32,10 @@ pub(crate) fn presence(
             None if memory.ids.may_contain(prefix(&event.id.0))
                 && discarded::is_removed(connection, &event.id)? =>
             {
-                Presence::Removed
+                Presence::Tombstoned(Tombstone::Removed)
             }
             None => Presence::Unknown,
-            Some(Tombstone::Deleted) => Presence::Deleted,
-            Some(Tombstone::Vanished) => Presence::Vanished,
+            Some(tombstone) => Presence::Tombstoned(tombstone),
         };
         return Ok((presence, 0));
     };

@@ -1,6 +1,5 @@
 //! Turns the salvaged rows into a consistent database, after its migration to the current schema.
 
-use nostr_gateway_pipeline::DiscardReason;
 use nostr_gateway_protocol::kinds;
 use rusqlite::Connection;
 
@@ -12,10 +11,7 @@ use crate::{
     memory::{bloom::BloomFilter, topic_versions::ChangeTracker},
     sending::streams,
     tag_index,
-    write::{
-        deletion_requests, remove,
-        tombstones::{self, Tombstone},
-    },
+    write::{deletion_requests, remove, tombstones},
 };
 
 /// Finds a row if streams have sent, and a table is damaged that says what they must not send.
@@ -82,12 +78,9 @@ fn remove_deleted(database: &mut Connection) -> rusqlite::Result<()> {
         let mut rows = events.query([kinds::VANISH])?;
         while let Some(row) = rows.next()? {
             let event = event_rows::parse(row.get_ref(1)?.as_str()?)?;
-            let why = match tombstones::find(&transaction, &event, &unloaded, &unloaded)? {
-                Some(Tombstone::Deleted) => DiscardReason::Deleted,
-                Some(Tombstone::Vanished) => DiscardReason::Vanished,
-                None => continue,
-            };
-            deleted.push((row.get::<_, i64>(0)?, why));
+            if let Some(tombstone) = tombstones::find(&transaction, &event, &unloaded, &unloaded)? {
+                deleted.push((row.get::<_, i64>(0)?, tombstone.discard_reason()));
+            }
         }
     }
     let changed = ChangeTracker::default();

@@ -132,7 +132,7 @@ impl Store {
                 numbers.iter().map(|number| update.execute([*number, now])).sum()
             })
             .await?;
-            self.memory.budgets.retries().wake_streams();
+            self.memory.retries.wake_streams();
         }
         Ok(())
     }

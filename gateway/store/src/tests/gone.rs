@@ -1,7 +1,7 @@
 //! Tests of the records of discarded events.
 
 use nostr_gateway_pipeline::{
-    DiscardReason,
+    DiscardReason, Tombstone,
     rights::moderation::{Change, ModerationStore, RuleList},
 };
 
@@ -51,7 +51,7 @@ async fn removed_events_are_recorded_as_discarded() {
     assert_eq!(removed, 1);
     // An event that arrives after the request to vanish.
     let late = two.verified(33, 1, &[], "too late");
-    assert_eq!(write(&store, &late, &["x"]).await, WriteOutcome::Vanished);
+    assert_eq!(write(&store, &late, &["x"]).await, WriteOutcome::Tombstoned(Tombstone::Vanished));
     assert_eq!(ids(&store, TopicPart::Requests).await, sorted(vec![&deletion, &vanish]));
     // Removed events that are obsolete count only after a neighbor has sent them.
     assert_eq!(ids(&store, TopicPart::Profiles).await, sorted(vec![&older, &new]));
@@ -439,7 +439,7 @@ async fn events_deleted_by_the_operator_are_refused_at_commit() {
     let upstream = Origin::Upstream { stream: "s".into(), url: "wss://r".into() };
     for origin in [gossip, upstream] {
         let outcome = write_from(&store, &event, &["y"], false, origin).await;
-        assert_eq!(outcome, WriteOutcome::Removed);
+        assert_eq!(outcome, WriteOutcome::Tombstoned(Tombstone::Removed));
     }
     let gone = store.discarded_ids(topic("y"), vec![event.id]).await.unwrap();
     assert_eq!(gone, [(10, event.id)], "other members need not send it again");

@@ -28,7 +28,7 @@ use std::sync::{
 
 use nostr_gateway_pipeline::{
     Count, EventReader, EventWriter, IdSet, Origin, Placement, Presence, Previous, Reach, Related,
-    Removal, Role, Scan, ScanItem, Scope, Span, TopicIds, Viewer, Write, WriteOutcome,
+    Removal, Role, Scan, ScanItem, Scope, Span, Tombstone, TopicIds, Viewer, Write, WriteOutcome,
     refetch::retry::Discard,
 };
 use nostr_gateway_protocol::{
@@ -393,7 +393,7 @@ async fn deletions_block_older_versions_and_vanishing_is_permanent() {
     write(&store, &second, &[]).await;
     let deletion = author.verified(25, 5, &[&["e", &second.id.to_string()]], "");
     assert!(matches!(write(&store, &deletion, &[]).await, WriteOutcome::New(_)));
-    assert_eq!(write(&store, &first, &[]).await, WriteOutcome::Deleted);
+    assert_eq!(write(&store, &first, &[]).await, WriteOutcome::Tombstoned(Tombstone::Deleted));
     let third = author.verified(30, 0, &[], "3");
     assert!(matches!(write(&store, &third, &[]).await, WriteOutcome::New(_)));
 
@@ -405,7 +405,7 @@ async fn deletions_block_older_versions_and_vanishing_is_permanent() {
     assert!(matches!(write(&store, &undo(41), &[]).await, WriteOutcome::New(_)));
     let (found, _) = query(&store, &["{}"], Scope::All).await;
     assert_eq!(found.iter().map(|event| event.kind).collect::<Vec<_>>(), [5, 62]);
-    assert_eq!(write(&store, &third, &[]).await, WriteOutcome::Vanished);
+    assert_eq!(write(&store, &third, &[]).await, WriteOutcome::Tombstoned(Tombstone::Vanished));
     store.close().await;
 }
 
@@ -443,9 +443,12 @@ async fn stored_requests_of_the_first_version_are_applied() {
         found.sort();
         expected.sort();
         assert_eq!(found, expected);
-        assert_eq!(write(&store, &note, &[]).await, WriteOutcome::Deleted);
-        assert_eq!(write(&store, &profile, &[]).await, WriteOutcome::Deleted);
-        assert_eq!(write(&store, &early, &[]).await, WriteOutcome::Vanished);
+        assert_eq!(write(&store, &note, &[]).await, WriteOutcome::Tombstoned(Tombstone::Deleted));
+        assert_eq!(
+            write(&store, &profile, &[]).await,
+            WriteOutcome::Tombstoned(Tombstone::Deleted)
+        );
+        assert_eq!(write(&store, &early, &[]).await, WriteOutcome::Tombstoned(Tombstone::Vanished));
         store.close().await;
     }
 }

@@ -1,5 +1,7 @@
 //! Versions of one address with different audiences, and successors of obsolete events.
 
+use nostr_gateway_pipeline::Tombstone;
+
 use super::*;
 
 fn profile(at: u64) -> VerifiedEvent {
@@ -33,7 +35,10 @@ async fn a_private_version_and_its_deletion_leave_the_public_one() {
         assert_eq!(profiles(&store, true).await, [20]);
         assert_eq!(profiles(&store, false).await, [10]);
         write_as(&store, &deletion(&profile(20)), &["family"], true).await;
-        assert_eq!(write_as(&store, &profile(15), &["family"], true).await, WriteOutcome::Deleted);
+        assert_eq!(
+            write_as(&store, &profile(15), &["family"], true).await,
+            WriteOutcome::Tombstoned(Tombstone::Deleted)
+        );
         assert_eq!(profiles(&store, true).await, [10]);
         write(&store, &profile(12), &["town"]).await;
         assert_eq!(profiles(&store, false).await, [12]);

@@ -7,7 +7,7 @@ mod shown_again;
 use std::sync::atomic::Ordering;
 
 use nostr_gateway_pipeline::{
-    Audience, DiscardReason, LogEntry, Placement, Reach, Seq, Write, WriteOutcome,
+    Audience, DiscardReason, LogEntry, Placement, Reach, Seq, Tombstone, Write, WriteOutcome,
     budget::{self, Account},
     refetch::RefusedSpans,
     replicas::DecisionList,
@@ -16,13 +16,8 @@ use nostr_gateway_protocol::{Event, EventId, kinds, lists};
 use rusqlite::{Connection, TransactionBehavior, params};
 
 use super::{
-    deletion_requests,
-    last_event::LastEvents,
-    name_ids::NameIds,
-    queue::WriteCommand,
-    remove,
-    tombstones::{self, Tombstone},
-    wal_batch::WalBatcher,
+    deletion_requests, last_event::LastEvents, name_ids::NameIds, queue::WriteCommand, remove,
+    tombstones, wal_batch::WalBatcher,
 };
 use crate::{
     database::open,
@@ -85,7 +80,7 @@ impl Committer<'_> {
         let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
         let before = self.head;
         let mut commit = Commit::default();
-        let retries = self.memory.budgets.retries();
+        let retries = &self.memory.retries;
         let mut refused = RefusedSpans::new();
         let mut at = 0;
         while let Some(command) = group.get(at) {
@@ -243,22 +238,13 @@ impl Committer<'_> {
             return Ok(outcome);
         }
         let (known, vanished) = (&self.memory.ids, &self.memory.vanished);
-        match tombstones::find(connection, event, known, vanished)? {
-            None => {}
-            Some(Tombstone::Deleted) => {
-                self.record_discarded(connection, write, DiscardReason::Deleted)?;
-                return Ok(WriteOutcome::Deleted);
-            }
-            Some(Tombstone::Vanished) => {
-                self.record_discarded(connection, write, DiscardReason::Vanished)?;
-                return Ok(WriteOutcome::Vanished);
-            }
+        if let Some(tombstone) = tombstones::find(connection, event, known, vanished)? {
+            return self.keep_away(connection, write, tombstone);
         }
         if known.may_contain(prefix(&event.id.0)) {
             // The operator may have deleted it while plugins decided about it.
             if !write.origin.is_explicit() && discarded::is_removed(connection, &event.id)? {
-                self.record_discarded(connection, write, DiscardReason::Removed)?;
-                return Ok(WriteOutcome::Removed);
+                return self.keep_away(connection, write, Tombstone::Removed);
             }
             if discarded::forget_removed(connection, &event.id)? {
                 let id = event.id.to_string();
@@ -272,8 +258,7 @@ impl Committer<'_> {
         if placement.audience != Audience::Public
             && tombstones::covers(connection, event, placement)?
         {
-            self.record_discarded(connection, write, DiscardReason::Deleted)?;
-            return Ok(WriteOutcome::Deleted);
+            return self.keep_away(connection, write, Tombstone::Deleted);
         }
         let stored = versions::of(connection, event)?;
         let supersedes = |version: &Version| {
@@ -404,6 +389,16 @@ impl Committer<'_> {
         lists::has_history(list.kind)
             && !version.audience.is_private()
             && self.memory.owners().contains(&list.pubkey)
+    }
+
+    fn keep_away(
+        &mut self,
+        connection: &Connection,
+        write: &Write,
+        tombstone: Tombstone,
+    ) -> rusqlite::Result<WriteOutcome> {
+        self.record_discarded(connection, write, tombstone.discard_reason())?;
+        Ok(WriteOutcome::Tombstoned(tombstone))
     }
 
     /// Records that an event was discarded, so that peers in its topics need not send it again.

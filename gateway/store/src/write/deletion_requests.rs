@@ -1,7 +1,7 @@
 //! Applies requests to delete (NIP-09) and to vanish (NIP-62).
 
 use nostr_gateway_pipeline::{
-    Audience, DiscardReason, Origin, Placement, StoreError, Write, WriteOutcome,
+    Audience, DiscardReason, Origin, Placement, StoreError, Tombstone, Write, WriteOutcome,
     placement::limit_of_deletion,
 };
 use nostr_gateway_protocol::{Event, EventId, VerifiedEvent, kinds};
@@ -207,7 +207,7 @@ pub(crate) fn equalize_timing(
             viewer.may_read_placed(&write.event, &write.placement)
                 && write.event.kind != kinds::DELETION
         }
-        WriteOutcome::Deleted => false,
+        WriteOutcome::Tombstoned(Tombstone::Deleted) => false,
         _ => true,
     };
     if !may_reveal {

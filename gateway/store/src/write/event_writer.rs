@@ -1,12 +1,12 @@
 //! The store as the pipeline uses it: what is known about an arriving event, and the queue for its commit.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use nostr_gateway_pipeline::{
     Budgets, EventWriter, Origin, PeerId, Placement, Presence, Related, Removal, Seq, StoreError,
     Viewer, Write,
     budget::{Class, Pool},
-    refetch::retry::Discard,
+    refetch::retry::{Discard, Retries},
     sending::Rejected,
     traits::store::review::{PendingReview, Queued},
 };
@@ -50,6 +50,10 @@ impl EventWriter for Store {
 
     fn budgets(&self) -> Budgets {
         self.memory.budgets.clone()
+    }
+
+    fn retries(&self) -> Arc<Retries> {
+        self.memory.retries.clone()
     }
 
     fn is_past_cutoff(&self, event: &Event, topics: &[TopicName], pool: Pool) -> bool {

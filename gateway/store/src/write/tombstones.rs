@@ -1,6 +1,6 @@
 //! Tombstones keep deleted events and events of vanished authors away (NIP-09, NIP-62).
 
-use nostr_gateway_pipeline::{Audience, Placement, StoreError, budget::Pool};
+use nostr_gateway_pipeline::{Audience, Placement, StoreError, Tombstone, budget::Pool};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
 use rusqlite::{Connection, OptionalExtension, params};
 
@@ -16,14 +16,7 @@ use crate::{
 /// Limit on the ids, and on the addresses, of one known author whose tombstones outlive their requests.
 const MAX_OUTLIVING: i64 = 10_000;
 
-/// Why an event may not be stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tombstone {
-    Deleted,
-    Vanished,
-}
-
-/// The tombstone of an event, if there is one. `known` contains the ids of stored and deleted events,
+/// The tombstone that a request has left for an event. `known` contains the ids of stored and deleted events,
 /// `vanished` the authors who vanished; these filters avoid queries for nearly every event.
 pub(crate) fn find(
     connection: &Connection,

@@ -123,7 +123,7 @@ impl SyncRun<'_> {
             // An event without an origin has just been removed.
             let Some(origin) = origins.remove(&event.id) else { continue };
             let outgoing = Outgoing {
-                is_of_owner: self.parts.ingest.budgets().owners().contains(&event.pubkey),
+                is_of_owner: self.parts.ingest.owners().contains(&event.pubkey),
                 event,
                 stream: SYNC_NAME.into(),
                 topics: self.wanted.topic.iter().cloned().collect(),

@@ -74,7 +74,7 @@ impl Intake {
     }
 
     pub(crate) fn refetch(&self) -> &Refetch {
-        &self.ingest.budgets().retries().refetch
+        &self.ingest.retries().refetch
     }
 }
 
@@ -329,13 +329,13 @@ impl IntakeSource {
 
     /// Changes when refused events may have become due.
     pub fn retries(&self) -> watch::Receiver<()> {
-        self.intake.ingest.budgets().retries().for_streams()
+        self.intake.ingest.retries().for_streams()
     }
 
     /// Records that the profiles are fetched for all events that have waited since before this Unix time.
     pub fn set_profiles_fetched(&self, until: u64) {
         let origin = relay_name(&self.stream, &self.url);
-        self.intake.ingest.budgets().retries().set_profiles_fetched(origin, until);
+        self.intake.ingest.retries().set_profiles_fetched(origin, until);
     }
 
     /// The earliest `created_at` that is accepted now, in Unix seconds.

@@ -401,7 +401,7 @@ impl Stream {
                     .then(|| DailyQuota::of_context(config, &url, setup.store.clone())),
                 relay: StreamRelay { stream: config.name.as_str().into(), url },
                 private: setup.private.clone(),
-                owners: setup.ingest.budgets().owners().clone(),
+                owners: setup.ingest.owners().clone(),
                 sending: setup.sending.clone(),
                 per_second: config.rates.up_events_per_s,
                 connection: relay.client(),

@@ -38,7 +38,7 @@ impl TopicMailbox {
     async fn serve(self: &Arc<Self>) {
         let mut relay_tasks = BTreeMap::new();
         let mut network_changes = self.services.stack.network_changes();
-        let retries = self.services.sync.start.ingest.budgets().retries();
+        let retries = self.services.sync.start.ingest.retries();
         let (mut releases, mut lifted) = (retries.released(), retries.refetch.lifted());
         let mut must_read_journal = true;
         loop {

@@ -56,7 +56,7 @@ pub(in crate::query) async fn run(neighbor: &Neighbor) {
 
 /// Fetches refused context when its refusal ends, because the neighbor lists it only once.
 async fn retry_refused(neighbor: &Neighbor, refused: &Mutex<Vec<Listed>>) {
-    let mut releases = neighbor.requester.ingest.budgets().retries().released();
+    let mut releases = neighbor.requester.ingest.retries().released();
     loop {
         // An error means that releases were missed. The sender lives as long as the pipeline.
         let _ = releases.recv().await;

@@ -118,7 +118,7 @@ async fn retry_unresolved(
     pass: &Mutex<Pass>,
 ) -> Result<Infallible, WireError> {
     loop {
-        let mut releases = neighbor.requester.ingest.budgets().retries().released();
+        let mut releases = neighbor.requester.ingest.retries().released();
         let updates = Vec::from_iter(pass.lock().unresolved.clone());
         resolve(neighbor, pass, updates).await?;
         sleep(BUSY_INTERVAL).await;

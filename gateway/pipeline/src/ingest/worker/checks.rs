@@ -8,10 +8,10 @@ use super::{
     Forward, Shared, Signatures,
     checked::{Checked, Obstacle},
     obsolete,
-    store_answers::{deleted, read_failure, removed, vanished},
+    store_answers::read_failure,
 };
 use crate::{
-    Origin, Outcome, Placement, Presence, Role, StoreError, Target, Viewer,
+    Origin, Outcome, Placement, Presence, Role, StoreError, Target, Tombstone, Viewer,
     budget::Account,
     event::refusals::{Cause, Grounds},
     ingest::answer::Answer,
@@ -207,8 +207,14 @@ fn find_obstacle(
     shared: &Shared,
 ) -> Result<Option<(Obstacle, Reason)>, Answer> {
     match presence {
-        Presence::Vanished if origin.peer().is_none() => {
-            Err(Answer::refuse_unverified(Cause::Deleted, vanished()))
+        Presence::Tombstoned(Tombstone::Deleted) => {
+            Ok(Some((Obstacle::Deleted, Tombstone::Deleted.reason())))
+        }
+        Presence::Tombstoned(tombstone @ Tombstone::Vanished) if origin.peer().is_none() => {
+            Err(Answer::refuse_unverified(Cause::Deleted, tombstone.reason()))
+        }
+        Presence::Tombstoned(tombstone @ Tombstone::Removed) if !origin.is_explicit() => {
+            Err(Answer::refuse_unverified(Cause::Deleted, tombstone.reason()))
         }
         Presence::PastRetention => {
             let reason = Reason::restricted(
@@ -216,10 +222,6 @@ fn find_obstacle(
             );
             Err(Answer::refuse_unverified(Cause::Retention, reason))
         }
-        Presence::Removed if !origin.is_explicit() => {
-            Err(Answer::refuse_unverified(Cause::Deleted, removed()))
-        }
-        Presence::Deleted => Ok(Some((Obstacle::Deleted, deleted()))),
         // `Ingest` has checked the bans for all origins but clients.
         _ if origin.viewer().is_none() => Ok(None),
         _ => Ok(shared.moderation.refusal(event).map(|reason| (Obstacle::Banned, reason))),

@@ -9,7 +9,7 @@ use super::{
     store_answers::{Disclosure, written},
 };
 use crate::{
-    DiscardReason, Origin, Presence, StoreError, Target, WriteOutcome,
+    DiscardReason, Origin, Presence, StoreError, Target, Tombstone, WriteOutcome,
     ingest::answer::{Answer, Successor},
     placement::WayIn,
     refetch::retry::Discard,
@@ -32,13 +32,14 @@ pub(super) fn refuse(
     let Checked { event, related, placed, presence, conceal_presence, .. } = checked;
     let (outcome, why) = match presence {
         _ if *conceal_presence => return Ok(None),
-        Presence::Deleted => (WriteOutcome::Deleted, DiscardReason::Deleted),
-        Presence::Vanished => (WriteOutcome::Vanished, DiscardReason::Vanished),
+        Presence::Tombstoned(tombstone @ (Tombstone::Deleted | Tombstone::Vanished)) => {
+            (WriteOutcome::Tombstoned(*tombstone), tombstone.discard_reason())
+        }
         _ if related.newer.is_empty() => return Ok(None),
         _ => (WriteOutcome::Superseded, DiscardReason::Superseded),
     };
     // A deleted version has still replaced the older ones.
-    if outcome == WriteOutcome::Deleted && event.identifier().is_some() {
+    if outcome == WriteOutcome::Tombstoned(Tombstone::Deleted) && event.identifier().is_some() {
         shared.writer.delete_older_versions(event, &placed.placement)?;
     }
     // If a stream brought the superseded version, the newer one enters the stream's topic only when the old one came

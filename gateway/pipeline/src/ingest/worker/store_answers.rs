@@ -3,7 +3,9 @@
 
 use nostr_gateway_protocol::{Prefix, Reason, kinds};
 
-use crate::{Outcome, StoreError, WriteOutcome, event::refusals::Cause, ingest::answer::Answer};
+use crate::{
+    Outcome, StoreError, Tombstone, WriteOutcome, event::refusals::Cause, ingest::answer::Answer,
+};
 
 /// Details of a failure are for the log only.
 const NOT_STORED: &str = "the event could not be stored";
@@ -41,12 +43,10 @@ pub(super) fn written(outcome: WriteOutcome, disclosure: Disclosure) -> Answer {
             Answer { grounds: None, ..refuse(Cause::Replaced, newer_expired()) }
         }
         WriteOutcome::Expired => refuse(Cause::Retention, Reason::invalid(kinds::EXPIRED)),
-        WriteOutcome::Deleted if conceal_presence => {
-            Answer::refuse_silently(Cause::Deleted, deleted())
+        WriteOutcome::Tombstoned(Tombstone::Deleted) if conceal_presence => {
+            Answer::refuse_silently(Cause::Deleted, Tombstone::Deleted.reason())
         }
-        WriteOutcome::Deleted => refuse(Cause::Deleted, deleted()),
-        WriteOutcome::Vanished => refuse(Cause::Deleted, vanished()),
-        WriteOutcome::Removed => refuse(Cause::Deleted, removed()),
+        WriteOutcome::Tombstoned(tombstone) => refuse(Cause::Deleted, tombstone.reason()),
     }
 }
 
@@ -67,18 +67,6 @@ pub(super) fn read_failure(error: StoreError) -> Answer {
 
 fn newer_expired() -> Reason {
     Reason::new(Prefix::Replaced, "a newer version of this event has expired (NIP-40)")
-}
-
-pub(super) fn removed() -> Reason {
-    Reason::new(Prefix::Blocked, "deleted by the relay operator")
-}
-
-pub(super) fn deleted() -> Reason {
-    Reason::new(Prefix::Blocked, "the event was deleted by its author (NIP-09)")
-}
-
-pub(super) fn vanished() -> Reason {
-    Reason::new(Prefix::Blocked, "the author requested to vanish (NIP-62)")
 }
 
 #[cfg(test)]
@@ -111,10 +99,10 @@ mod tests {
             (Superseded, reader, replaced, Some(Cause::Replaced)),
             (Superseded, outsider, replaced, Some(Cause::Replaced)),
             (Superseded, outsider_of_newer, new, Some(Cause::Replaced)),
-            (Deleted, reader, deleted, Some(Cause::Deleted)),
-            (Deleted, outsider, new, Some(Cause::Deleted)),
-            (Vanished, outsider, vanished, Some(Cause::Deleted)),
-            (Removed, peer, removed, Some(Cause::Deleted)),
+            (Tombstoned(Tombstone::Deleted), reader, deleted, Some(Cause::Deleted)),
+            (Tombstoned(Tombstone::Deleted), outsider, new, Some(Cause::Deleted)),
+            (Tombstoned(Tombstone::Vanished), outsider, vanished, Some(Cause::Deleted)),
+            (Tombstoned(Tombstone::Removed), peer, removed, Some(Cause::Deleted)),
         ] {
             let answer = written(outcome, disclosure);
             let (is_accepted, text) = answer.outcome.ok();

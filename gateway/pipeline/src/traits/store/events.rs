@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_protocol::{
-    Event, EventId, Filter, PublicKey, TopicName, VerifiedEvent, hyperloglog::HyperLogLog,
+    Event, EventId, Filter, PublicKey, Reason, TopicName, VerifiedEvent, hyperloglog::HyperLogLog,
     kinds::TopicPart, private::mailbox::LoggedEvent, references::Reference,
 };
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use crate::{
     Viewer,
     budget::{Account, Pool},
     event::{hiding::Hide, origin::copy_name},
-    refetch::retry::Discard,
+    refetch::retry::{Discard, Retries},
     replicas::ReplicaCopy,
     sending::Rejected,
 };
@@ -39,15 +39,41 @@ pub enum Presence {
     Known,
     /// Stored, but missing from at least one of the given topics.
     KnownElsewhere,
-    /// Deleted by its author, or by the recipient of a gift wrap (NIP-09).
-    Deleted,
-    /// Its author requested to vanish after creating it (NIP-62).
-    Vanished,
+    Tombstoned(Tombstone),
     /// So old that retention would remove it at once.
     PastRetention,
-    /// Deleted by the operator. It is accepted again when a client publishes or the operator imports it, but
-    /// not from peers or relays.
+}
+
+/// Who has deleted an event, so that it stays away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tombstone {
+    /// Its author, or the recipient of a gift wrap (NIP-09).
+    Deleted,
+    /// Its author, by a request to vanish that is newer than the event (NIP-62).
+    Vanished,
+    /// The operator. It is accepted again when a client publishes or the operator imports it, but not from peers or
+    /// relays.
     Removed,
+}
+
+impl Tombstone {
+    /// What the sender of the event is told.
+    pub fn reason(self) -> Reason {
+        Reason::blocked(match self {
+            Self::Deleted => "the event was deleted by its author (NIP-09)",
+            Self::Vanished => "the author requested to vanish (NIP-62)",
+            Self::Removed => "deleted by the relay operator",
+        })
+    }
+
+    /// How it is recorded in the topics that offer the event.
+    pub const fn discard_reason(self) -> DiscardReason {
+        match self {
+            Self::Deleted => DiscardReason::Deleted,
+            Self::Vanished => DiscardReason::Vanished,
+            Self::Removed => DiscardReason::Removed,
+        }
+    }
 }
 
 /// One event to store.
@@ -128,15 +154,10 @@ pub enum WriteOutcome {
     SupersededByExpired,
     /// See [`Write::is_expired`].
     Expired,
-    /// See [`Presence::Deleted`].
-    Deleted,
-    /// See [`Presence::Vanished`].
-    Vanished,
-    /// See [`Presence::Removed`].
-    Removed,
+    Tombstoned(Tombstone),
 }
 
-/// Why a verified event is not stored.
+/// Why a verified event is not stored, as the store records it so that it is not fetched again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiscardReason {
     /// Refused by a limit, or not allowed in its topic.
@@ -189,6 +210,11 @@ pub trait EventWriter: Send + Sync + 'static {
     /// The budgets that the store enforces.
     fn budgets(&self) -> Budgets {
         Budgets::default()
+    }
+
+    /// Tells when refused events may be fetched again.
+    fn retries(&self) -> Arc<Retries> {
+        Arc::default()
     }
 
     /// Whether a limit has removed newer events of this pool, so that it would remove this one at once.

@@ -69,6 +69,7 @@ fn run_in_store(
         lookup: store.clone(),
         owners: store.owners().clone(),
         budgets: store.budgets(),
+        retries: store.retries(),
         private: private.clone(),
         ..HostServices::none()?
     };

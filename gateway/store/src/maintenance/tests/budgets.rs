@@ -5,7 +5,7 @@ mod removal_order;
 mod tombstones;
 
 use nostr_gateway_pipeline::{
-    Audience, Origin, PeerId, Placement, Write,
+    Audience, Origin, PeerId, Placement, Tombstone, Write,
     budget::{self, Account, BudgetConfig, Class, DISCARDED_ID_COST, TopicBudgetConfig},
 };
 use nostr_gateway_protocol::EventId;
@@ -379,8 +379,11 @@ async fn tombstones_are_evicted_with_their_request_unless_the_target_was_kept() 
     bench.round().await;
     bench.assert_lost(&requests, 0..3);
     assert_eq!(tombstones(&bench), [1, 0, 1]);
-    assert_eq!(bench.presence(&kept, &[]).await, Presence::Deleted);
-    assert_eq!(bench.presence(&kept_of_vanished, &[]).await, Presence::Vanished);
+    assert_eq!(bench.presence(&kept, &[]).await, Presence::Tombstoned(Tombstone::Deleted));
+    assert_eq!(
+        bench.presence(&kept_of_vanished, &[]).await,
+        Presence::Tombstoned(Tombstone::Vanished)
+    );
     for event in [&charged, &unseen, &charged_of_vanished] {
         assert_eq!(bench.presence(event, &[]).await, Presence::Unknown);
     }

@@ -73,7 +73,7 @@ async fn strangers_and_known_authors_each_have_five_megabytes_in_six_hours() {
     let midnight = (unix_now() + DAY).next_multiple_of(DAY);
     assert_eq!(bench.released_at(midnight), [1, 2, 11, 12]);
     let request = RetryRequest { plugin: "p".to_owned(), filter: Some(Filter::default()) };
-    bench.store.memory.budgets.retries().request(request);
+    bench.store.memory.retries.request(request);
     assert_eq!(bench.released_at(midnight + DAY / 4 - 1), [1, 2, 11, 12]);
     assert_eq!(bench.released_at(midnight + DAY / 4), [1, 2, 3, 11, 12, 13]);
     bench.store.close().await;
@@ -88,12 +88,7 @@ async fn a_plugin_releases_only_its_own_refusals_that_it_asks_for() {
     }
     let of_author = Filter::parse(&format!(r#"{{"authors":["{}"]}}"#, Author::new(1).pubkey()));
     for (filter, expected) in [(None, vec![1]), (Some(of_author.unwrap()), vec![1, 2])] {
-        bench
-            .store
-            .memory
-            .budgets
-            .retries()
-            .request(RetryRequest { plugin: "p".to_owned(), filter });
+        bench.store.memory.retries.request(RetryRequest { plugin: "p".to_owned(), filter });
         assert_eq!(bench.released_at(now), expected);
     }
     bench.store.close().await;
@@ -111,7 +106,7 @@ async fn a_request_selects_refusals_by_id_and_by_inclusive_times() {
     for (filter, released) in [(r#"{"since":2,"until":3}"#, vec![2, 3]), (&by_id, vec![2, 3, 5])] {
         let filter = Some(Filter::parse(filter).unwrap());
         let request = RetryRequest { plugin: "p".to_owned(), filter };
-        bench.store.memory.budgets.retries().request(request);
+        bench.store.memory.retries.request(request);
         assert_eq!(bench.released_at(now), released);
     }
     bench.store.close().await;

@@ -8,8 +8,8 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Audience, EventReader, EventWriter, Origin, PeerId, Placement, PrivateTopics, Role, Viewer,
-    Write, WriteOutcome, metrics::Metrics,
+    Audience, EventReader, EventWriter, Origin, PeerId, Placement, PrivateTopics, Role, Tombstone,
+    Viewer, Write, WriteOutcome, metrics::Metrics,
 };
 use nostr_gateway_protocol::{
     EventId, Filter, PublicKey, TopicName, VerifiedEvent, hex, kinds, search::Search,
@@ -157,7 +157,10 @@ pub(super) fn write(
         Box::new(move |result| done.send(result).unwrap()),
     );
     store.write(write).unwrap();
-    !matches!(outcome.recv().unwrap().unwrap(), WriteOutcome::Superseded | WriteOutcome::Deleted)
+    !matches!(
+        outcome.recv().unwrap().unwrap(),
+        WriteOutcome::Superseded | WriteOutcome::Tombstoned(Tombstone::Deleted)
+    )
 }
 
 impl World {

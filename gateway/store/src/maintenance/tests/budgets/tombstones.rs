@@ -1,5 +1,7 @@
 //! Tests which tombstones outlive the eviction of their requests.
 
+use nostr_gateway_pipeline::Tombstone;
+
 use super::*;
 
 #[tokio::test]
@@ -21,7 +23,10 @@ async fn the_newest_ten_thousand_tombstones_of_each_known_author_outlive_evictio
         bench.round().await;
         assert_eq!((bench.rows("events WHERE kind = 5"), bench.rows("deleted_ids")), (0, 10_001));
         for (target, is_deleted) in targets.iter().zip(expected) {
-            assert_eq!(bench.presence(target, &[]).await == Presence::Deleted, is_deleted);
+            assert_eq!(
+                bench.presence(target, &[]).await == Presence::Tombstoned(Tombstone::Deleted),
+                is_deleted
+            );
         }
     }
     bench.store.close().await;

@@ -64,11 +64,22 @@ struct PendingMessages {
     parts: Assembly<ValidationGuard>,
 }
 
-/// A message other than a whole event.
+/// What a message holds.
+#[allow(clippy::large_enum_variant, reason = "there is only one on the stack, and mostly an event")]
 enum Content<'a> {
+    Event(Delivered),
     Part(Part<'a>),
     Ids(Vec<EventId>),
 }
+
+/// A whole event, and the messages that are forwarded if it is accepted.
+struct Received {
+    delivered: Delivered,
+    validations: Vec<ValidationGuard>,
+}
+
+/// Why a message is dropped, as a label of the metrics.
+type DropCause = &'static str;
 
 impl TopicActor {
     /// Stays in the topic until shutdown, and leaves it then. `found` has the peers to join.
@@ -77,98 +88,73 @@ impl TopicActor {
             self.stack.gossip.subscribe(self.id, self.state.clone());
         tracing::info!("topic joined; searching for peers");
         self.state.subscribed();
+
         let labels = TopicLabels { topic: self.state.name().to_string() };
-        let received = self.metrics.frames_received.get_or_create_owned(&labels);
+        let frames_received = self.metrics.frames_received.get_or_create_owned(&labels);
         let announcements =
             PendingAnnouncements::new(self.reader.clone(), self.state.name().clone());
         let mut pending = PendingMessages { announcements, parts: Assembly::default() };
         let mut submissions = FuturesUnordered::new();
+
         loop {
-            let expiry = pending
-                .announcements
-                .next_expiry()
-                .into_iter()
-                .chain(pending.parts.next_expiry())
-                .min();
+            let expiry = pending.next_expiry();
             tokio::select! {
                 () = token.cancelled() => return,
                 Some(peers) = found.recv() => peers.into_iter().for_each(|peer| subscription.join(peer)),
                 Some(()) = submissions.next(), if !submissions.is_empty() => {}
                 Some(message) = unchecked.recv(), if submissions.len() < MAX_IN_PIPELINE => {
-                    received.inc();
-                    let validation = subscription.validation(message.id);
-                    match self.read(&message, validation, &mut pending) {
-                        Ok(event) => submissions.extend(event.map(|event| self.submit(event, message.from))),
-                        Err(cause) => _ = self.metrics.frames_dropped.get_or_create(&CauseLabels { cause }).inc(),
+                    frames_received.inc();
+                    match self.read(&message, subscription.validation(message.id), &mut pending) {
+                        Ok(Some(received)) => submissions.push(self.submit(received, message.from)),
+                        Ok(None) => {}
+                        Err(cause) => self.count_dropped(message.from, cause),
                     }
                 }
-                validations = pending.announcements.stored() => validations.into_iter().for_each(ValidationGuard::accept),
-                () = sleep_until(expiry.unwrap_or_else(Instant::now)), if expiry.is_some() => {
-                    pending.announcements.expire(Instant::now());
-                    pending.parts.expire(Instant::now());
+                // An announcement is forwarded once this gateway can serve one of its events.
+                validations = pending.announcements.stored() => {
+                    validations.into_iter().for_each(ValidationGuard::accept);
                 }
+                () = sleep_until(expiry.unwrap_or_else(Instant::now)), if expiry.is_some() => pending.expire(),
             }
         }
     }
 
-    /// Returns the event of a message with the validations that depend on it, or why it is dropped. That is no
-    /// violation, because 0.1.0 gateways forward messages unchecked.
+    /// Returns the event that a message completes, if any.
+    ///
+    /// # Errors
+    /// If the message is dropped. That is no violation, because 0.1.0 gateways forward messages unchecked.
     fn read(
         &self,
-        Unchecked { from, content, .. }: &Unchecked,
+        Unchecked { from, content: message, .. }: &Unchecked,
         validation: ValidationGuard,
         pending: &mut PendingMessages,
-    ) -> Result<Option<(Delivered, Vec<ValidationGuard>)>, &'static str> {
+    ) -> Result<Option<Received>, DropCause> {
         let now = Instant::now();
-        let missed = |validation: ValidationGuard, cause| {
-            validation.skip();
-            self.state.lagged();
-            cause
-        };
-        if !self.receive_limits.allow(*from, content.len(), now) {
-            return Err(missed(validation, "over budget"));
+        if !self.receive_limits.allow(*from, message.len(), now) {
+            self.leave_to_reconciliation(validation);
+            return Err("over budget");
         }
-        let (budgets, is_public) = (self.ingest.budgets(), self.seal.is_none());
-        let (topic, peer) = (self.state.name(), peer_id(from));
-        let opened = self.seal.as_ref().map(|seal| seal.open(content)).transpose();
+
+        let opened = self.seal.as_ref().map(|seal| seal.open(message)).transpose();
         let opened = opened.map_err(|_| "not sealed for this epoch")?;
-        let parse = |json: &str| {
-            Event::parse(json).map(|event| Delivered::new(event, json)).map_err(|_| "no event")
-        };
-        let frame = opened.as_deref().unwrap_or(content);
-        let read = match Part::decode(frame) {
-            Some(part) => Ok(Content::Part(part)),
-            None => match GossipFrame::decode(frame).map_err(cause) {
-                Ok(GossipFrame::Event(json)) => match parse(json) {
-                    // The pipeline charges events.
-                    Ok(event) => return Ok(Some((event, vec![validation]))),
-                    Err(cause) => Err(cause),
-                },
-                Ok(GossipFrame::Announce(ids)) => Ok(Content::Ids(frame::ids(ids))),
-                Err(cause) => Err(cause),
-            },
-        };
-        let fetches = matches!(read, Ok(Content::Ids(_)));
-        if fetches && !budgets.may_fetch(topic, peer, is_public)
-            || is_public && !budgets.spend(topic, peer, content.len())
-        {
+        let content = Content::decode(opened.as_deref().unwrap_or(message));
+
+        // Before a malformed message is dropped, so that it costs its sender, too.
+        if !self.charge(from, content.as_ref().ok(), message.len()) {
             validation.over_budget();
             return Err("budget for strangers");
         }
-        match read? {
-            Content::Part(part) => {
-                let Some((json, validations)) = pending.parts.add(part, validation, now) else {
-                    return Ok(None);
-                };
-                let delivered = parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?;
-                // Other events are announced, so that each gateway fetches them once.
-                let is_ephemeral = delivered.event.class() == Class::Ephemeral;
-                if is_ephemeral { Ok(Some((delivered, validations))) } else { Err("no event") }
+
+        match content? {
+            Content::Event(delivered) => {
+                Ok(Some(Received { delivered, validations: vec![validation] }))
             }
+            Content::Part(part) => pending.add_part(part, validation, now),
             Content::Ids(ids) => {
-                if self.announced.try_send(Announcement { peer: *from, ids: ids.clone() }).is_err()
-                {
-                    return Err(missed(validation, "too many announcements"));
+                let announcement = Announcement { peer: *from, ids: ids.clone() };
+                if self.announced.try_send(announcement).is_err() {
+                    self.leave_to_reconciliation(validation);
+                    return Err("too many announcements");
                 }
                 pending.announcements.add(ids, validation, now);
                 Ok(None)
@@ -176,23 +162,48 @@ impl TopicActor {
         }
     }
 
-    async fn submit(
-        &self,
-        (delivered, validations): (Delivered, Vec<ValidationGuard>),
-        peer: EndpointId,
-    ) {
+    /// Charges a message to its sender's budget. Returns false if that is used up.
+    fn charge(&self, from: &EndpointId, content: Option<&Content<'_>>, bytes: usize) -> bool {
+        let budgets = self.ingest.budgets();
+        let topic = self.state.name();
+        let peer = peer_id(from);
+        let is_public = self.seal.is_none();
+
+        match content {
+            // The pipeline charges events.
+            Some(Content::Event(_)) => true,
+            Some(Content::Ids(_)) if !budgets.may_fetch(topic, peer, is_public) => false,
+            _ => !is_public || budgets.spend(topic, peer, bytes),
+        }
+    }
+
+    /// Skips a message that may be valid.
+    fn leave_to_reconciliation(&self, validation: ValidationGuard) {
+        validation.skip();
+        self.state.lagged();
+    }
+
+    fn count_dropped(&self, from: EndpointId, cause: DropCause) {
+        tracing::trace!(peer = %from.fmt_short(), cause, "gossip message dropped");
+        self.metrics.frames_dropped.get_or_create(&CauseLabels { cause }).inc();
+    }
+
+    async fn submit(&self, Received { delivered, validations }: Received, from: EndpointId) {
         let topic = self.state.name().clone();
-        let peer = peer_id(&peer);
+        let peer = peer_id(&from);
         let origin = Origin::Gossip { topic: topic.clone(), peer };
+        let candidate = delivered.into_candidate(origin, self.ingest.private_topics());
+
+        // The pipeline calls this as soon as the policy has accepted the event, without waiting for the disk.
         let validations = Arc::new(Mutex::new(validations));
         let to_forward = validations.clone();
         let forward = Box::new(move || {
             std::mem::take(&mut *to_forward.lock()).into_iter().for_each(ValidationGuard::accept);
         });
-        let candidate = delivered.into_candidate(origin, self.ingest.private_topics());
         let outcome = self.ingest.submit_and_forward(candidate, forward).await;
-        let refused = std::mem::take(&mut *validations.lock());
+
         // Refused events use up the budget, too, also those that claim a known author.
+        let refused = std::mem::take(&mut *validations.lock());
         if !refused.is_empty()
             && (outcome.is_over_budget()
                 || !self.ingest.budgets().may_fetch(&topic, peer, self.seal.is_none()))
@@ -202,7 +213,55 @@ impl TopicActor {
     }
 }
 
-const fn cause(error: FrameError) -> &'static str {
+impl PendingMessages {
+    fn next_expiry(&self) -> Option<Instant> {
+        self.announcements.next_expiry().into_iter().chain(self.parts.next_expiry()).min()
+    }
+
+    fn expire(&mut self) {
+        let now = Instant::now();
+        self.announcements.expire(now);
+        self.parts.expire(now);
+    }
+
+    /// Returns the event that this part completes, if any.
+    fn add_part(
+        &mut self,
+        part: Part<'_>,
+        validation: ValidationGuard,
+        now: Instant,
+    ) -> Result<Option<Received>, DropCause> {
+        let Some((json, validations)) = self.parts.add(part, validation, now) else {
+            return Ok(None);
+        };
+        let delivered = parse(str::from_utf8(&json).map_err(|_| "not UTF-8")?)?;
+
+        // Other events are announced, so that each gateway fetches them once.
+        if delivered.event.class() != Class::Ephemeral {
+            return Err("no event");
+        }
+        Ok(Some(Received { delivered, validations }))
+    }
+}
+
+impl<'a> Content<'a> {
+    fn decode(frame: &'a [u8]) -> Result<Self, DropCause> {
+        if let Some(part) = Part::decode(frame) {
+            return Ok(Self::Part(part));
+        }
+        match GossipFrame::decode(frame).map_err(cause)? {
+            GossipFrame::Event(json) => parse(json).map(Self::Event),
+            GossipFrame::Announce(ids) => Ok(Self::Ids(frame::ids(ids))),
+        }
+    }
+}
+
+fn parse(json: &str) -> Result<Delivered, DropCause> {
+    let event = Event::parse(json).map_err(|_| "no event")?;
+    Ok(Delivered::new(event, json))
+}
+
+const fn cause(error: FrameError) -> DropCause {
     match error {
         FrameError::Empty => "empty",
         FrameError::TooLong => "too long",

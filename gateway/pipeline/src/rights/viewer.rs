@@ -232,30 +232,58 @@ impl Viewer {
             _ => {}
         }
 
-        let is_in_audience = match audience {
+        let reads = self.is_in_audience(audience, &mut is)?
+            || self.is_among_parties(kind, audience, &mut is)?;
+        if !reads {
+            return Ok(false);
+        }
+
+        // Pages and visitors get only their own drafts, wallets and app data.
+        let is_restricted = self.role() == Role::Page || self.is_visitor();
+        if is_restricted && is_personal(kind, audience, &mut is)? {
+            return self.is_own(&mut is);
+        }
+        Ok(true)
+    }
+
+    fn is_in_audience<E>(
+        &self,
+        audience: Audience,
+        is: &mut impl FnMut(Relation) -> Result<bool, E>,
+    ) -> Result<bool, E> {
+        let permissions = &self.permissions;
+        Ok(match audience {
             Audience::Isolated | Audience::Local(LocalReason::Waiting) => {
-                self.permissions.reads_isolated
-                    || self.permissions.reads_own_isolated && is(Relation::Writer)?
+                permissions.reads_isolated
+                    || (permissions.reads_own_isolated && is(Relation::Writer)?)
             }
             // An import or an earlier release has stored it outside its room.
-            Audience::Local(LocalReason::Group) if !self.permissions.rooms.is_empty() => {
+            Audience::Local(LocalReason::Group) if !permissions.rooms.is_empty() => {
                 !is(Relation::OutsideRoom)?
             }
             Audience::Public | Audience::Local(_) => true,
             Audience::Private => is(Relation::TopicReader)?,
             Audience::Parties => false,
-        };
-        let has_parties = audience == Audience::Parties || kind == kinds::DELETION;
-        let reads = is_in_audience || has_parties && !self.keys.is_empty() && is(Relation::Party)?;
-        if !reads || self.role() != Role::Page && !self.is_visitor() {
-            return Ok(reads);
-        }
+        })
+    }
 
-        // Pages and visitors get only their own drafts, wallets and app data.
-        let is_private_deletion = kind == kinds::DELETION && audience == Audience::Private;
-        let is_personal = audience.is_hidden_from_pages(kind)
-            || is_private_deletion && is(Relation::DeletesPersonal)?;
-        Ok(!is_personal || !self.is_visitor() && is(Relation::Writer)? || is(Relation::Author)?)
+    /// Whether it has authenticated as a party of a direct message, or of a deletion request with any audience.
+    fn is_among_parties<E>(
+        &self,
+        kind: u16,
+        audience: Audience,
+        is: &mut impl FnMut(Relation) -> Result<bool, E>,
+    ) -> Result<bool, E> {
+        let has_parties = audience == Audience::Parties || kind == kinds::DELETION;
+        Ok(has_parties && !self.keys.is_empty() && is(Relation::Party)?)
+    }
+
+    /// Whether an event is its own. A page may also have sent it; a visitor must prove the author's key.
+    fn is_own<E>(&self, is: &mut impl FnMut(Relation) -> Result<bool, E>) -> Result<bool, E> {
+        if !self.is_visitor() && is(Relation::Writer)? {
+            return Ok(true);
+        }
+        is(Relation::Author)
     }
 
     /// [`Self::may_read`] for an event in memory. It knows only the author of a deletion request.
@@ -426,6 +454,17 @@ impl Viewer {
     fn reads_any(&self, topics: &[TopicName]) -> bool {
         topics.iter().any(|topic| self.readable_topics().contains(topic))
     }
+}
+
+/// Whether an event is a draft, a wallet or app data, or a private request that deletes one.
+fn is_personal<E>(
+    kind: u16,
+    audience: Audience,
+    is: &mut impl FnMut(Relation) -> Result<bool, E>,
+) -> Result<bool, E> {
+    let is_private_deletion = kind == kinds::DELETION && audience == Audience::Private;
+    Ok(audience.is_hidden_from_pages(kind)
+        || (is_private_deletion && is(Relation::DeletesPersonal)?))
 }
 
 /// Whether another relay gets an event that is not public: see [`Role::Relay`].

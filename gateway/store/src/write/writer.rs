@@ -36,14 +36,14 @@ pub(crate) struct Shared {
 
 /// Runs until the queue is closed and empty.
 pub(crate) fn run(
-    mut connection: Connection,
+    connection: Connection,
     disk: &WalSync,
-    mut space: DiskSpace,
+    space: DiskSpace,
     tags: TagWriter,
     queue: &Receiver<WriteCommand>,
     shared: &Shared,
 ) {
-    let mut writer = Committer {
+    let committer = Committer {
         memory: &shared.memory,
         recent_log: &shared.recent_log,
         topics: NameIds::topics(),
@@ -57,141 +57,251 @@ pub(crate) fn run(
             WalBatcher::off()
         },
     };
-    let (mut group, mut groups) = (Vec::new(), GroupCommit::default());
-    let mut cache = PageCache::default();
-    let mut outage = Outage::new(&shared.failing);
-    if !space.recover(&connection) {
-        outage.failed(OutageKind::DiskFull, &LITTLE_SPACE);
+    let mut writer = WriterThread {
+        connection,
+        committer,
+        disk,
+        space,
+        queue,
+        shared,
+        groups: GroupCommit::default(),
+        cache: PageCache::default(),
+        outage: Outage::new(&shared.failing),
+    };
+
+    writer.serve();
+    writer.close();
+}
+
+struct WriterThread<'a> {
+    connection: Connection,
+    committer: Committer<'a>,
+    disk: &'a WalSync,
+    space: DiskSpace,
+    queue: &'a Receiver<WriteCommand>,
+    shared: &'a Shared,
+    groups: GroupCommit,
+    cache: PageCache,
+    outage: Outage<'a>,
+}
+
+impl WriterThread<'_> {
+    fn serve(&mut self) {
+        if !self.space.recover(&self.connection) {
+            self.outage.failed(OutageKind::DiskFull, &LITTLE_SPACE);
+        }
+
+        let mut group = Vec::new();
+        while let Some(first) = self.next_command() {
+            if let Some(search) = self.shared.memory.search.get() {
+                search.lag().throttle_writer();
+            }
+            self.groups.next_group(first, self.queue, &mut group);
+
+            if self.has_room_for(&group) {
+                self.store_group(&mut group);
+            }
+            self.store_singly(&mut group);
+        }
     }
-    loop {
-        // During an outage, the retry flushes.
-        let deadline = outage.next_attempt().or(disk.flush_deadline());
-        let received = next(queue, &connection, &mut cache, deadline);
-        if outage.next_attempt().is_some_and(|attempt| Instant::now() >= attempt) {
-            // First, because `recover` copies no log that is in doubt. `store` reports a failure.
-            let _ = disk.recover_after_failure(&mut connection);
-            let has_space = !outage.is_disk_full() || space.recover(&connection);
-            let attempt = if has_space {
-                writer.store(&mut connection, disk, shared, &mut vec![trial()], |_| None)
-            } else {
-                Err(Failure {
-                    cause: OutageKind::DiskFull,
-                    why: StoreError::Other(LITTLE_SPACE.to_owned()),
-                })
-            };
-            match attempt {
-                Ok(_) => outage.end(),
-                Err(failure) => outage.failed(failure.cause, &failure.why),
+
+    /// Waits for a command, and meanwhile tries to end an outage. `None` when the queue is closed.
+    fn next_command(&mut self) -> Option<WriteCommand> {
+        loop {
+            let received = self.receive();
+            if self.outage.next_attempt().is_some_and(|attempt| Instant::now() >= attempt) {
+                self.retry();
             }
-        }
-        let first = match received {
-            Ok(command) => command,
-            Err(RecvTimeoutError::Timeout)
-                if outage.next_attempt().is_none() && disk.flush_deadline().is_some() =>
-            {
-                WriteCommand::flush(Box::new(drop))
-            }
-            Err(RecvTimeoutError::Timeout) => continue,
-            Err(RecvTimeoutError::Disconnected) => break,
-        };
-        if let Some(search) = shared.memory.search.get() {
-            search.lag().throttle_writer();
-        }
-        groups.next_group(first, queue, &mut group);
-        let bytes = group.iter().map(event_bytes).sum();
-        if !outage.is_disk_full() && !space.has_room_for(bytes, &connection) {
-            outage.failed(OutageKind::DiskFull, &LITTLE_SPACE);
-        }
-        if !outage.is_disk_full() {
-            let more = |group: &[WriteCommand]| groups.extend(queue, group);
-            let mut stored = writer.store(&mut connection, disk, shared, &mut group, more);
-            // Damage in another table must not fail the events. So they are committed without the changes.
-            let mut changes = Vec::new();
-            if group.len() > 1 && stored.as_ref().is_err_and(|failure| failure.why.is_damage()) {
-                changes.extend(
-                    group.extract_if(.., |command| matches!(command, WriteCommand::Run(..))),
-                );
-            }
-            if !changes.is_empty() {
-                stored = writer.store(&mut connection, disk, shared, &mut group, |_| None);
-            }
-            cache.committed(&connection, group.len(), Instant::now());
-            match stored {
-                Ok(outcomes) => {
-                    outage.end();
-                    // An import may have added events.
-                    let bytes = group.iter().map(event_bytes).sum();
-                    for (command, outcome) in group.drain(..).zip(outcomes) {
-                        command.answer(Ok(outcome));
-                    }
-                    space.stored(bytes, &connection, &shared.memory.budgets);
+
+            // During an outage, the retry flushes.
+            let is_flush_due =
+                self.outage.next_attempt().is_none() && self.disk.flush_deadline().is_some();
+            match received {
+                Ok(command) => return Some(command),
+                Err(RecvTimeoutError::Timeout) if is_flush_due => {
+                    return Some(WriteCommand::flush(Box::new(drop)));
                 }
-                Err(Failure { cause: OutageKind::DiskFull, why }) => {
-                    outage.failed(OutageKind::DiskFull, &why);
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        }
+    }
+
+    /// Waits for a command, at most until the next retry or flush.
+    fn receive(&mut self) -> Result<WriteCommand, RecvTimeoutError> {
+        if let Some(deadline) = self.outage.next_attempt().or(self.disk.flush_deadline()) {
+            return self.queue.recv_deadline(deadline);
+        }
+
+        // An idle writer gives back its cache.
+        if let Some(delay) = self.cache.release_delay() {
+            match self.queue.recv_timeout(delay) {
+                Err(RecvTimeoutError::Timeout) => self.cache.release(&self.connection),
+                received => return received,
+            }
+        }
+        self.queue.recv().map_err(|_| RecvTimeoutError::Disconnected)
+    }
+
+    /// Ends the outage if the database can be written again.
+    fn retry(&mut self) {
+        // First, because `recover` copies no log that is in doubt. `store` reports a failure.
+        let _ = self.disk.recover_after_failure(&mut self.connection);
+        if self.outage.is_disk_full() && !self.space.recover(&self.connection) {
+            return self.outage.failed(OutageKind::DiskFull, &LITTLE_SPACE);
+        }
+
+        match self.store(&mut vec![trial()]) {
+            Ok(_) => self.outage.end(),
+            Err(failure) => self.outage.failed(failure.cause, &failure.why),
+        }
+    }
+
+    fn has_room_for(&mut self, group: &[WriteCommand]) -> bool {
+        if !self.outage.is_disk_full()
+            && !self.space.has_room_for(event_bytes(group), &self.connection)
+        {
+            self.outage.failed(OutageKind::DiskFull, &LITTLE_SPACE);
+        }
+        !self.outage.is_disk_full()
+    }
+
+    /// Commits a group and answers its commands. Those that must be tried alone stay in it.
+    fn store_group(&mut self, group: &mut Vec<WriteCommand>) {
+        let more = |group: &[WriteCommand]| self.groups.extend(self.queue, group);
+        let mut stored =
+            self.committer.store(&mut self.connection, self.disk, self.shared, group, more);
+
+        // Damage in another table must not fail the events. So they are committed without the changes.
+        let mut changes = Vec::new();
+        if group.len() > 1 && stored.as_ref().is_err_and(|failure| failure.why.is_damage()) {
+            changes
+                .extend(group.extract_if(.., |command| matches!(command, WriteCommand::Run(..))));
+        }
+        if !changes.is_empty() {
+            stored = self.store(group);
+        }
+        self.cache.committed(&self.connection, group.len(), Instant::now());
+
+        match stored {
+            Ok(outcomes) => {
+                self.outage.end();
+
+                // An import may have added events.
+                let bytes = event_bytes(group);
+                for (command, outcome) in group.drain(..).zip(outcomes) {
+                    command.answer(Ok(outcome));
                 }
-                Err(Failure { cause, why }) => {
-                    outage.failed(cause, &why);
-                    outage.refused(group.len());
-                    shared.metrics.store_failures.inc_by(group.len() as u64);
-                    for command in group.drain(..) {
-                        command.answer(Err(why.clone()));
-                    }
+                self.space.stored(bytes, &self.connection, &self.shared.memory.budgets);
+            }
+            Err(Failure { cause: OutageKind::DiskFull, why }) => {
+                self.outage.failed(OutageKind::DiskFull, &why);
+            }
+            Err(Failure { cause, why }) => {
+                self.outage.failed(cause, &why);
+                self.count_refused(group.len());
+                for command in group.drain(..) {
+                    command.answer(Err(why.clone()));
                 }
             }
-            group.append(&mut changes);
         }
-        // Events are left only on a full disk, and are refused. Other commands run alone, and may use the reserve.
+        group.append(&mut changes);
+    }
+
+    /// Answers what could not be committed as a group. Events are left only on a full disk, and are refused. Other
+    /// commands run alone, and may use the reserve.
+    fn store_singly(&mut self, group: &mut Vec<WriteCommand>) {
         let mut refused = 0;
         for command in group.drain(..) {
             if matches!(command, WriteCommand::Write(_)) {
                 command.answer(Err(StoreError::DiskFull));
                 refused += 1;
-            } else if writer.store_alone(&mut connection, disk, shared, &space, command) {
-                outage.retry_now();
+            } else if self.store_alone(command) {
+                self.outage.retry_now();
             }
         }
-        outage.refused(refused);
-        shared.metrics.store_failures.inc_by(refused as u64);
+        self.count_refused(refused);
     }
-    if outage.is_disk_full() && disk.recover_after_failure(&mut connection).is_ok() {
-        // The next start needs the reserve.
-        space.recover(&connection);
-    }
-    // Leaves everything in the database file. An active reader prevents this; then the next start does it.
-    let copied = disk
-        .recover_after_failure(&mut connection)
-        .and_then(|()| match disk.flush_deadline() {
-            Some(_) => disk.flush(shared.recent_log.newest()).map_err(Unsettled::Disk),
-            None => Ok(()),
-        })
-        .and_then(|()| Ok(connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?));
-    if let Err(error) = copied {
-        tracing::warn!(%error, "cannot copy the write-ahead log; the next start tries again");
-        // Closing the connection would copy it, although the disk may lack a part of it or of the database.
-        let option = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
-        if let Err(error) = connection.set_db_config(option, true) {
-            tracing::debug!(%error, "cannot disable the checkpoint on close");
-        }
-    }
-}
 
-/// Waits for the next command, at most until the deadline.
-fn next(
-    queue: &Receiver<WriteCommand>,
-    connection: &Connection,
-    cache: &mut PageCache,
-    deadline: Option<Instant>,
-) -> Result<WriteCommand, RecvTimeoutError> {
-    if let Some(deadline) = deadline {
-        return queue.recv_deadline(deadline);
+    /// Runs a command other than a new event without its group: in small parts, and using the reserve if the
+    /// disk is full. Returns whether it may have freed space.
+    fn store_alone(&mut self, command: WriteCommand) -> bool {
+        let (parts, answer) = disk_space::divide(command);
+        let mut rows = 0;
+        let mut is_released = false;
+        let mut result = Ok(());
+
+        for part in parts {
+            let mut part = vec![part];
+            let mut stored = self.store(&mut part);
+            if stored.as_ref().is_err_and(|failure| failure.cause == OutageKind::DiskFull) {
+                self.space.release();
+                is_released = true;
+                stored = self.store(&mut part);
+            }
+
+            match stored {
+                Ok(outcomes) => {
+                    for (command, outcome) in part.into_iter().zip(outcomes) {
+                        if let WriteResult::RowsChanged(count) = &outcome {
+                            rows += count;
+                        }
+                        command.answer(Ok(outcome));
+                    }
+                }
+                Err(failure) => {
+                    let error = failure.why;
+                    part.into_iter().for_each(|command| command.answer(Err(error.clone())));
+                    result = Err(error);
+                    break;
+                }
+            }
+
+            // Frees the space that the log took, for the next part.
+            self.space.copy_log(&self.connection);
+        }
+
+        answer(result.map(|()| rows));
+        is_released || rows > 0
     }
-    if let Some(delay) = cache.release_delay() {
-        match queue.recv_timeout(delay) {
-            Err(RecvTimeoutError::Timeout) => cache.release(connection),
-            received => return received,
+
+    /// Commits these commands and no others.
+    fn store(&mut self, group: &mut Vec<WriteCommand>) -> Result<Vec<WriteResult>, Failure> {
+        self.committer.store(&mut self.connection, self.disk, self.shared, group, |_| None)
+    }
+
+    fn count_refused(&mut self, commands: usize) {
+        self.outage.refused(commands);
+        self.shared.metrics.store_failures.inc_by(commands as u64);
+    }
+
+    fn close(mut self) {
+        // The next start needs the reserve.
+        if self.outage.is_disk_full()
+            && self.disk.recover_after_failure(&mut self.connection).is_ok()
+        {
+            self.space.recover(&self.connection);
+        }
+
+        if let Err(error) = self.copy_whole_log() {
+            tracing::warn!(%error, "cannot copy the write-ahead log; the next start tries again");
+
+            // Closing the connection would copy it, although the disk may lack a part of it or of the database.
+            let option = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
+            if let Err(error) = self.connection.set_db_config(option, true) {
+                tracing::debug!(%error, "cannot disable the checkpoint on close");
+            }
         }
     }
-    queue.recv().map_err(|_| RecvTimeoutError::Disconnected)
+
+    /// Leaves everything in the database file. An active reader prevents this; then the next start does it.
+    fn copy_whole_log(&mut self) -> Result<(), Unsettled> {
+        self.disk.recover_after_failure(&mut self.connection)?;
+        if self.disk.flush_deadline().is_some() {
+            self.disk.flush(self.shared.recent_log.newest())?;
+        }
+        Ok(self.connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?)
+    }
 }
 
 /// The error when events are refused although the disk has a little space left.
@@ -228,11 +338,13 @@ fn trial() -> WriteCommand {
     WriteCommand::Run(Box::new(change), Box::new(drop))
 }
 
-fn event_bytes(command: &WriteCommand) -> u64 {
-    match command {
+/// The size of the events that a group adds, as JSON.
+fn event_bytes(group: &[WriteCommand]) -> u64 {
+    let bytes = |command: &WriteCommand| match command {
         WriteCommand::Write(write) => write.event.json().len() as u64,
         WriteCommand::Remove(..) | WriteCommand::Evict(..) | WriteCommand::Run(..) => 0,
-    }
+    };
+    group.iter().map(bytes).sum()
 }
 
 /// Whether a command may be answered before it is on disk. True for public events of peers, because peers get
@@ -260,6 +372,7 @@ impl Committer<'_> {
         shared
             .recent_log
             .trim(shared.memory.search.get().map_or(u64::MAX, |search| search.cursor()));
+
         let commit = self
             .commit(connection, group, more)
             .inspect_err(|_| self.roll_back(*shared.recent_log.head().borrow()))
@@ -269,6 +382,8 @@ impl Committer<'_> {
                 }
             })
             .map_err(Unsettled::Database)?;
+
+        // From here on the events are visible, but not acknowledged.
         shared.metrics.store_commits.inc();
         commit.last_events.publish(&shared.metrics);
         shared.recent_log.append(commit.entries, &commit.removed);
@@ -276,6 +391,7 @@ impl Committer<'_> {
             search.lag().committed(shared.recent_log.newest());
         }
         let newest = shared.recent_log.newest();
+
         // The search index drops removed rows for good, so a power failure must not bring them back.
         let is_delayed = commit.removed.is_empty()
             && group.iter().zip(&commit.outcomes).all(may_delay_flush)
@@ -288,50 +404,6 @@ impl Committer<'_> {
             shared.recent_log.notifier.notify();
         }
         Ok(commit.outcomes)
-    }
-
-    /// Runs a command other than a new event without its group: in small parts, and using the reserve if the
-    /// disk is full. Returns whether it may have freed space.
-    fn store_alone(
-        &mut self,
-        connection: &mut Connection,
-        disk: &WalSync,
-        shared: &Shared,
-        space: &DiskSpace,
-        command: WriteCommand,
-    ) -> bool {
-        let (parts, answer) = disk_space::divide(command);
-        let (mut rows, mut is_released) = (0, false);
-        let mut result = Ok(());
-        for part in parts {
-            let mut part = vec![part];
-            let mut stored = self.store(connection, disk, shared, &mut part, |_| None);
-            if stored.as_ref().is_err_and(|failure| failure.cause == OutageKind::DiskFull) {
-                space.release();
-                is_released = true;
-                stored = self.store(connection, disk, shared, &mut part, |_| None);
-            }
-            match stored {
-                Ok(outcomes) => {
-                    for (command, outcome) in part.into_iter().zip(outcomes) {
-                        if let WriteResult::RowsChanged(count) = &outcome {
-                            rows += count;
-                        }
-                        command.answer(Ok(outcome));
-                    }
-                }
-                Err(failure) => {
-                    let error = failure.why;
-                    part.into_iter().for_each(|command| command.answer(Err(error.clone())));
-                    result = Err(error);
-                    break;
-                }
-            }
-            // Frees the space that the log took, for the next part.
-            space.copy_log(connection);
-        }
-        answer(result.map(|()| rows));
-        is_released || rows > 0
     }
 }
 

@@ -64,59 +64,91 @@ pub(super) async fn answer(
     if is_old_upgrade(&request) {
         return old_http(&relay, accepted.peer);
     }
-    if let Some(page) = relay.page.as_ref().filter(|_| request.uri().path().starts_with(PAGE_PATH))
+    if let Some(page) = &relay.page
+        && request.uri().path().starts_with(PAGE_PATH)
     {
         let source = RequestSource::of(&client, request.headers(), &relay);
         return page.answer(request, source).await;
     }
+
+    // The path selects all events, or those of a topic.
     let requester = Requester::of(&client, &request, &relay);
     let viewer = relay.viewer_without_keys(&requester.facts);
-    let Some(place) = route(request.uri().path(), &viewer, &relay) else {
-        return unknown_path();
-    };
-    let advice = |name: &TopicName| not_joined(name, &viewer);
-    let mut is_unjoined = false;
-    let scope = match place {
-        RelayRoute::Health => return health(&relay, HealthCheck::of(request.uri())).await,
-        RelayRoute::UnknownTopic(name) => {
+    let place = match route(request.uri().path(), &viewer, &relay) {
+        None => return unknown_path(),
+        Some(RelayRoute::Health) => return health(&relay, HealthCheck::of(request.uri())).await,
+        Some(RelayRoute::Relay(scope)) => Place { scope, is_unjoined: false },
+        Some(RelayRoute::UnknownTopic(name)) => {
             let may_visit =
                 viewer.is_trusted() && !requester.facts.is_own_page && is_upgrade(&request);
-            let requested = if may_visit { name.clone() } else { None };
-            match (visit(&relay, requested).await, name) {
-                (Ok(scope), _) => scope,
-                // Browsers do not tell a page why a websocket failed, so it gets one that refuses everything.
-                (Err(_), Some(name)) if request.headers().contains_key(ORIGIN) => {
-                    is_unjoined = true;
-                    Scope::Topic(name)
-                }
-                (Err(why), name) => {
-                    let why = why.or(name.as_ref().map(advice));
-                    let why = why.unwrap_or_else(|| "this is not a valid topic name".to_owned());
-                    return with_cors(text(StatusCode::NOT_FOUND, format!("{why}\n")));
-                }
+            let visited = visit(&relay, if may_visit { name.clone() } else { None }).await;
+            match place_of_unknown(name, visited, request.headers(), &viewer) {
+                Ok(place) => place,
+                Err(why) => return with_cors(text(StatusCode::NOT_FOUND, format!("{why}\n"))),
             }
         }
-        RelayRoute::Relay(scope) => scope,
     };
+
     match *request.method() {
-        Method::OPTIONS => return with_cors(status(StatusCode::NO_CONTENT)),
-        Method::POST if scope == Scope::All && is_management(&relay, request.headers()) => {
-            return with_cors(management::answer(relay, client, accepted.here, request).await);
+        Method::OPTIONS => with_cors(status(StatusCode::NO_CONTENT)),
+        Method::POST if place.scope == Scope::All && is_management(&relay, request.headers()) => {
+            with_cors(management::answer(relay, client, accepted.here, request).await)
         }
-        Method::GET | Method::HEAD => {}
+        Method::GET | Method::HEAD if is_upgrade(&request) => {
+            let Place { scope, is_unjoined } = place;
+            let session = SessionRequest { client, requester, scope, is_unjoined };
+            upgrade(request, session, accepted, relay, permit, tasks)
+        }
+        Method::GET | Method::HEAD => describe(&request, &place, &client, &viewer, &relay),
         _ => {
             let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "GET only\n");
             answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
-            return answer;
+            answer
         }
     }
-    let headers = request.headers();
-    if is_upgrade(&request) {
-        let session = SessionRequest { client, requester, scope, is_unjoined };
-        return upgrade(request, session, accepted, relay, permit, tasks);
+}
+
+/// The events that a URL stands for.
+struct Place {
+    scope: Scope,
+    /// It names a topic that is not joined, or that the client may not know of.
+    is_unjoined: bool,
+}
+
+/// Decides what a client gets at the URL of an unknown topic, given the result of [`visit`].
+///
+/// # Errors
+/// With the text for "not found".
+fn place_of_unknown(
+    name: Option<TopicName>,
+    visited: Result<Scope, Option<String>>,
+    headers: &HeaderMap,
+    viewer: &Viewer,
+) -> Result<Place, String> {
+    match (visited, name) {
+        (Ok(scope), _) => Ok(Place { scope, is_unjoined: false }),
+        // Browsers do not tell a page why a websocket failed, so it gets one that refuses everything.
+        (Err(_), Some(name)) if headers.contains_key(ORIGIN) => {
+            Ok(Place { scope: Scope::Topic(name), is_unjoined: true })
+        }
+        (Err(Some(why)), _) => Err(why),
+        (Err(None), Some(name)) => Err(not_joined(&name, viewer)),
+        (Err(None), None) => Err("this is not a valid topic name".to_owned()),
     }
-    let notice = match &scope {
-        Scope::Topic(name) if is_unjoined => Some(advice(name)),
+}
+
+/// Answers a GET that is no upgrade, as its `Accept` asks: with the NIP-11 document, the web page, or a line of text.
+fn describe(
+    request: &Request<Incoming>,
+    place: &Place,
+    client: &Client,
+    viewer: &Viewer,
+    relay: &Relay,
+) -> Answer {
+    let Place { scope, is_unjoined } = place;
+    let headers = request.headers();
+    let notice = match scope {
+        Scope::Topic(name) if *is_unjoined => Some(not_joined(name, viewer)),
         Scope::All
             if client.app(headers).host == RelayHost::Localhost
                 && relay.root.is_localhost_a_cache() =>
@@ -125,17 +157,19 @@ pub(super) async fn answer(
         }
         _ => None,
     };
-    let page = relay.page.as_ref().filter(|_| has_token(headers, ACCEPT, "text/html"));
+
     let mut answer = if document::is_requested(headers) {
-        let shows_room = document::shows_room(&relay, &scope, &client, &viewer);
+        let shows_room = document::shows_room(relay, scope, client, viewer);
         let variant = Variant { notice, owners_only: false, shows_room };
-        document::answer(&relay, &scope, headers, variant)
-    } else if let Some(notice) = notice.filter(|_| is_unjoined) {
+        document::answer(relay, scope, headers, variant)
+    } else if *is_unjoined && let Some(notice) = notice {
         with_cors(text(StatusCode::NOT_FOUND, format!("{notice}\n")))
-    } else if let Some(page) = page {
-        if scope == Scope::All { page.document() } else { to_topic_view(request.uri().path()) }
+    } else if let Some(page) = &relay.page
+        && has_token(headers, ACCEPT, "text/html")
+    {
+        if *scope == Scope::All { page.document() } else { to_topic_view(request.uri().path()) }
     } else {
-        text(StatusCode::OK, greeting(&scope))
+        text(StatusCode::OK, greeting(scope))
     };
     answer.headers_mut().insert(VARY, HeaderValue::from_static("Accept, User-Agent"));
     answer

@@ -21,7 +21,7 @@ use crate::{
         event::refusals::{Cause, Grounds, Subject},
         rights::owners::{MAX_FRESH_AGE_S, explained},
     },
-    protocol::{Event, PublicKey, Reason, inbox, kinds, references},
+    protocol::{Event, EventId, PublicKey, Reason, inbox, kinds, references},
     store::owners::client_facts::ClientFact,
     upstream::follow::lists::RELAY_LIST,
 };
@@ -32,6 +32,38 @@ const NO_WRITE_RELAY: &str = "warning: this list has no write relay that the out
 /// Not `auth-required`: clients would authenticate and send it again.
 const PROTECTED: &str = "this relay passes notes on, and \"Protected\" (NIP-70) forbids that; \
                          switch it off and send again";
+
+/// What was found out about an event on `/` before it entered the pipeline.
+struct Publication {
+    id: EventId,
+    author: PublicKey,
+    kind: u16,
+    app: ClientApp,
+    evidence: Evidence,
+    rule: SharingRule,
+    /// Neither its kind nor its tags keep it local.
+    is_shareable: bool,
+    is_cached: bool,
+    has_no_way_out: bool,
+    /// It is a relay list without a usable write relay.
+    stops_outbox: bool,
+    /// The relays for a request to vanish.
+    known_relays: BTreeSet<String>,
+}
+
+impl Publication {
+    /// Chooses the text for the OK of an accepted event.
+    fn explain(&self, outcome: Outcome, mut remark: Option<Remark>) -> PublishResult {
+        if self.stops_outbox && self.evidence.is_owner && matches!(outcome, Outcome::Stored(_)) {
+            return (outcome, Some(NO_WRITE_RELAY.into()));
+        }
+
+        if self.has_no_way_out && matches!(outcome, Outcome::Stored(_) | Outcome::Shadowed) {
+            remark.get_or_insert(Remark::Undeliverable(NO_TOPIC));
+        }
+        explained((outcome, remark))
+    }
+}
 
 impl RootPublisher for OwnerService {
     fn publish(
@@ -70,31 +102,73 @@ impl RootPublisher for OwnerService {
 
 impl OwnerService {
     async fn publish_event(&self, event: Event, origin: Origin, app: ClientApp) -> PublishResult {
-        let (routing, now) = (&self.setup.routing, unix_now());
-        let (id, author, kind) = (event.id, event.pubkey, event.kind);
-        let is_passed_on = routing.has_default()
-            || self.setup.deliveries.outbox().config.enabled
-                && self.setup.store.owners().contains(&author);
-        let refusal_of_protected =
-            (!self.setup.store_protected && is_passed_on).then_some(PROTECTED);
-        let has_private_topics =
-            origin.viewer().is_some_and(|viewer| !viewer.private_topics().is_empty());
+        let now = unix_now();
+
         // Before the pipeline asks the author to authenticate in vain.
-        if let Some(why) = refusal_of_protected.filter(|_| event.is_protected())
-            && routing.route(&event, now).is_empty()
-            && !origin.viewer().is_some_and(|viewer| viewer.writes_to_room(&event))
-            && (!has_private_topics
-                || event.identifier().is_none() && references::of(&event).is_empty())
+        let refusal_of_protected = self.refusal_of_protected(&event.pubkey);
+        if let Some(why) = refusal_of_protected
+            && event.is_protected()
+            && !self.may_have_own_place(&event, &origin, now)
         {
             let grounds = Grounds::unverified(Cause::Access, Reason::blocked(why));
             return self.refuse(Subject::of(&event, &origin), grounds);
         }
-        let evidence = self.evidence(&event, &origin, app, now);
+
+        let publication = self.prepare(&event, &origin, app, refusal_of_protected, now).await;
+        let candidate = Candidate { event, origin, target: Target::Routed(publication.rule) };
+        let (outcome, remark) = self.setup.relays.ingest.submit_explained(candidate).await;
+        if outcome.refusal().is_some() {
+            return (outcome, None);
+        }
+
+        self.record(&publication, &outcome, remark.as_ref());
+        if let Err(reason) = self.pass_on(&publication).await {
+            return (outcome, Some(format!("not sent to your relays: {}", reason.text).into()));
+        }
+        publication.explain(outcome, remark)
+    }
+
+    /// Why a protected event (NIP-70) of this author is refused, if its usual way leads to other relays or gateways.
+    fn refusal_of_protected(&self, author: &PublicKey) -> Option<&'static str> {
+        let OwnerSetup { routing, deliveries, store, store_protected, .. } = &self.setup;
+        let goes_to_outbox = deliveries.outbox().config.enabled && store.owners().contains(author);
+        let is_passed_on = routing.has_default() || goes_to_outbox;
+        (is_passed_on && !store_protected).then_some(PROTECTED)
+    }
+
+    /// Whether a route, a room, or a private event that it answers or replaces may take an event off the usual way.
+    fn may_have_own_place(&self, event: &Event, origin: &Origin, now: u64) -> bool {
+        if !self.setup.routing.route(event, now).is_empty() {
+            return true;
+        }
+        let Some(viewer) = origin.viewer() else { return false };
+
+        let may_follow_another =
+            || event.identifier().is_some() || !references::of(event).is_empty();
+        viewer.writes_to_room(event)
+            || (!viewer.private_topics().is_empty() && may_follow_another())
+    }
+
+    /// Applies the rule, and reads what is needed of an event after the pipeline has taken it. Rare steps are boxed,
+    /// because this future is allocated for every event.
+    async fn prepare(
+        &self,
+        event: &Event,
+        origin: &Origin,
+        app: ClientApp,
+        refusal_of_protected: Option<&'static str>,
+        now: u64,
+    ) -> Publication {
+        let OwnerSetup { routing, deliveries, from, .. } = &self.setup;
+        let evidence = self.evidence(event, origin, app, now);
         let is_shareable =
-            kinds::barred_for_good(&event).is_none() && routing.local_reason(&event).is_none();
-        let local = rule::decide(self.setup.from, app, evidence).filter(|_| is_shareable);
+            kinds::barred_for_good(event).is_none() && routing.local_reason(event).is_none();
+        let local = if is_shareable { rule::decide(*from, app, evidence) } else { None };
+
         // A cache also writes its user's old events, which the relays already have.
         let is_cached = !evidence.is_fresh && app.host == RelayHost::Localhost;
+
+        // The client may be about to send it to a private topic, or it may answer a private event that is missing here.
         let waits = is_shareable
             && !(is_cached && local.is_none())
             && origin.viewer().is_some_and(|viewer| self.uses_private(viewer, app, now));
@@ -102,65 +176,81 @@ impl OwnerService {
             && !evidence.is_ephemeral
             && local.is_none_or(|why| why == LocalReason::NewAuthor)
             && routing.private.is_catching_up()
-            && Box::pin(self.names_unknown(&event)).await;
+            && Box::pin(self.names_unknown(event)).await;
+
+        // An ephemeral event cannot wait in the store.
         if waits && evidence.is_ephemeral {
             Box::pin(sleep(EPHEMERAL_WAIT)).await;
         }
-        let has_no_way_out = self.has_no_way_out(&event, evidence, now)
-            && !Box::pin(self.answers_in_topic(&event)).await;
+
+        let has_no_way_out = self.has_no_way_out(event, evidence, now)
+            && !Box::pin(self.answers_in_topic(event)).await;
+        let uses_outbox = deliveries.outbox().config.enabled;
+        let stops_outbox = event.kind == RELAY_LIST
+            && uses_outbox
+            && deliveries.relays_in(event, "write").is_empty();
+
+        // A request to vanish deletes its author's relay list. If the store fails, it refuses the request, too.
+        let known_relays = if event.kind == kinds::VANISH {
+            Box::pin(deliveries.relays_to_vanish_from(event)).await.unwrap_or_default()
+        } else {
+            BTreeSet::new()
+        };
+
         let rule = SharingRule {
             local,
             client: app.id,
             is_fresh: evidence.is_fresh,
             waits,
             awaits_history,
-            uses_outbox: self.setup.deliveries.outbox().config.enabled,
+            uses_outbox,
             refusal_of_protected,
         };
-        let target = Target::Routed(rule);
-        let known_relays = if kind == kinds::VANISH {
-            // If the store fails, it refuses the request, too.
-            Box::pin(self.setup.deliveries.relays_to_vanish_from(&event)).await.unwrap_or_default()
-        } else {
-            BTreeSet::new()
-        };
-        let stops_outbox = kind == RELAY_LIST
-            && self.setup.deliveries.outbox().config.enabled
-            && self.setup.deliveries.relays_in(&event, "write").is_empty();
-        let ingest = &self.setup.relays.ingest;
-        let (outcome, mut remark) =
-            ingest.submit_explained(Candidate { event, origin, target }).await;
-        if outcome.refusal().is_some() {
-            return (outcome, None);
+        Publication {
+            id: event.id,
+            author: event.pubkey,
+            kind: event.kind,
+            app,
+            evidence,
+            rule,
+            is_shareable,
+            is_cached,
+            has_no_way_out,
+            stops_outbox,
+            known_relays,
         }
+    }
+
+    /// Learns from an accepted event about its client, and counts it for `status`.
+    fn record(&self, publication: &Publication, outcome: &Outcome, remark: Option<&Remark>) {
+        let Publication { id, author, app, evidence, rule, is_shareable, .. } = *publication;
         if is_shareable {
-            self.observe(app, author, evidence, local, waits);
+            self.observe(app, author, evidence, rule.local, rule.waits);
         }
+
         if matches!(outcome, Outcome::Stored(_) | Outcome::AddedToTopic(_)) {
-            let reported =
-                if let Some(Remark::Local(reason)) = remark { Some(reason) } else { None };
-            self.stats.lock().record(id, author, app, evidence, reported);
+            let local = if let Some(Remark::Local(reason)) = remark { Some(*reason) } else { None };
+            self.stats.lock().record(id, author, app, evidence, local);
         }
-        let is_shared = local.is_none() || kind == kinds::DELETION;
-        if evidence.is_owner && is_shareable && is_shared && !evidence.is_ephemeral {
-            if matches!(kind, inbox::CARD | kinds::DELETION) {
-                self.cards_changed.notify_one();
-            }
-            if rule.uses_outbox
-                && !is_cached
-                && let Err(reason) =
-                    Box::pin(self.setup.deliveries.queue_for_relays(id, author, known_relays)).await
-            {
-                return (outcome, Some(format!("not sent to your relays: {}", reason.text).into()));
-            }
+    }
+
+    /// Hands an owner's shared event to the inboxes and the outbox.
+    async fn pass_on(&self, publication: &Publication) -> Result<(), Reason> {
+        let Publication { id, author, kind, evidence, rule, is_shareable, is_cached, .. } =
+            *publication;
+        let is_shared = is_shareable && (rule.local.is_none() || kind == kinds::DELETION);
+        if !evidence.is_owner || !is_shared || evidence.is_ephemeral {
+            return Ok(());
         }
-        if stops_outbox && evidence.is_owner && matches!(outcome, Outcome::Stored(_)) {
-            return (outcome, Some(NO_WRITE_RELAY.into()));
+
+        if matches!(kind, inbox::CARD | kinds::DELETION) {
+            self.cards_changed.notify_one();
         }
-        if has_no_way_out && matches!(outcome, Outcome::Stored(_) | Outcome::Shadowed) {
-            remark.get_or_insert(Remark::Undeliverable(NO_TOPIC));
+        if rule.uses_outbox && !is_cached {
+            let known_relays = publication.known_relays.clone();
+            Box::pin(self.setup.deliveries.queue_for_relays(id, author, known_relays)).await?;
         }
-        explained((outcome, remark))
+        Ok(())
     }
 
     /// Whether the client may send the same event to a private topic in a moment.

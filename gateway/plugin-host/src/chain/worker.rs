@@ -82,87 +82,81 @@ impl ChainWorker {
             self.rejecting = Some(missing.clone());
             return PolicyStep::Decided(Decision::Reject(progress::absent(missing)));
         }
+
         let mut lowered: Option<LoweredEvent<'_>> = None;
         let mut budget = Budget::resume(self.shared.services.budget, progress.left);
         // Slots of plugins that have changed since this event was suspended.
         let mut gone = Vec::new();
+
         let evaluated = loop {
-            let at = progress.next;
-            progress.next += 1;
-            let slot = match &progress.former {
-                None => self.slots.get_mut(at),
-                Some(former) => former.evaluators().nth(at).and_then(|entry| {
-                    match self.slots.iter().position(|slot| Arc::ptr_eq(&slot.entry, entry)) {
-                        Some(at) => self.slots.get_mut(at),
-                        None => {
-                            gone.push(PluginSlot::new(entry, &self.shared.services.metrics));
-                            gone.last_mut()
-                        }
-                    }
-                }),
+            let Some(slot) = next_slot(&mut self.slots, &mut gone, &mut progress, &self.shared)
+            else {
+                break PolicyStep::Decided(self.conclude(progress, context));
             };
-            let Some(slot) = slot else {
-                if self.shared.services.scopes.drops_hidden(context.origin)
-                    && let Some(hide) = progress.leave_hiding_topics(context)
-                {
-                    // The plugin's requests still count, because it may have recognized earlier events, too.
-                    progress.hiding.finish().on_stored.into_iter().for_each(|request| request());
-                    self.rejecting = hide.plugin;
-                    let text = format!("hidden, and the stream has drop_hidden: {}", hide.reason);
-                    break PolicyStep::Decided(Decision::Reject(Reason::blocked(text)));
-                }
-                let (decision, effects) = progress.finish();
-                self.effects = effects;
-                break PolicyStep::Decided(decision);
-            };
-            let topics = progress.routed.as_deref().unwrap_or(context.topics);
-            if slot.entry.is_public_only != progress.is_public_only
-                || !slot.is_among(only.as_deref())
-                || !slot.covers(event, context, topics)
-            {
-                let own = &slot.entry.applies_to.topics;
-                if !own.is_empty() && !topics.iter().any(|topic| own.contains(topic)) {
-                    progress.passed.push(slot.entry.id.clone());
-                }
+            if !is_consulted(slot, event, context, only.as_deref(), &mut progress) {
                 continue;
             }
-            let verdict = if slot.entry.program().is_some() {
-                if !slot.entry.health.breaker.is_open(Instant::now()) {
-                    let entry = Arc::clone(&slot.entry);
-                    entry.log().inspect(|log| {
-                        log.recent.begin_call(event, crate::program::MAX_ANSWER_TIME)
-                    });
-                    progress.left = budget.left().unwrap_or_default();
-                    progress.former.get_or_insert_with(|| Arc::clone(&self.generation));
-                    let query = ProgramQuery::new(entry, event, context, progress);
-                    break PolicyStep::Asks(Box::new(query));
-                }
-                slot.calls.failed.inc();
-                None
-            } else {
+
+            let verdict = if slot.entry.program().is_none() {
                 let lowered =
                     lowered.get_or_insert_with(|| LoweredEvent::new(event, context.origin));
+                let topics = progress.routed.as_deref().unwrap_or(context.topics);
                 progress.hiding.begin(&slot.entry, &self.shared.requests);
                 let verdict = slot.ask(event, lowered, context, topics, &mut budget);
-                if let Some(instance) = slot.instance.as_mut().filter(|_| verdict.is_some()) {
+
+                // What a failed call has asked to hide does not count.
+                if verdict.is_some()
+                    && let Some(instance) = &mut slot.instance
+                {
                     let calls = instance.take_hiding_calls();
                     progress.hiding.add(&slot.entry, calls, event, context, progress.is_owner);
                 }
                 verdict
+            } else if slot.entry.health.breaker.is_open(Instant::now()) {
+                // A program in quarantine fails without being asked.
+                slot.calls.failed.inc();
+                None
+            } else {
+                // The event waits for the program without a thread, and goes on with this version of the chain.
+                let entry = Arc::clone(&slot.entry);
+                if let Some(log) = entry.log() {
+                    log.recent.begin_call(event, crate::program::MAX_ANSWER_TIME);
+                }
+                progress.left = budget.left().unwrap_or_default();
+                progress.former.get_or_insert_with(|| Arc::clone(&self.generation));
+                break PolicyStep::Asks(Box::new(ProgramQuery::new(
+                    entry, event, context, progress,
+                )));
             };
-            if let Some(decision) = progress.take(
-                &slot.entry,
-                slot.entry.enforced(verdict, event, context, progress.is_owner),
-                context,
-            ) {
+
+            let verdict = slot.entry.enforced(verdict, event, context, progress.is_owner);
+            if let Some(decision) = progress.take(&slot.entry, verdict, context) {
                 self.rejecting = Some(slot.entry.id.clone());
                 break PolicyStep::Decided(decision);
             }
         };
+
         if !gone.is_empty() {
             self.shared.retire(gone.into_iter().filter_map(|slot| slot.instance));
         }
         evaluated
+    }
+
+    /// The decision about an event that no plugin has rejected.
+    fn conclude(&mut self, mut progress: ChainProgress, context: &Context<'_>) -> Decision {
+        if self.shared.services.scopes.drops_hidden(context.origin)
+            && let Some(hide) = progress.leave_hiding_topics(context)
+        {
+            // The plugin's requests still count, because it may have recognized earlier events, too.
+            progress.hiding.finish().on_stored.into_iter().for_each(|request| request());
+            self.rejecting = hide.plugin;
+            let text = format!("hidden, and the stream has drop_hidden: {}", hide.reason);
+            return Decision::Reject(Reason::blocked(text));
+        }
+
+        let (decision, effects) = progress.finish();
+        self.effects = effects;
+        decision
     }
 }
 
@@ -349,4 +343,47 @@ impl PolicyWorker for ChainWorker {
         }
         Ok(left)
     }
+}
+
+/// Advances to the next plugin. A suspended event keeps the chain that it began with, so a plugin that has changed
+/// since gets a slot in `gone`.
+fn next_slot<'s>(
+    slots: &'s mut [PluginSlot],
+    gone: &'s mut Vec<PluginSlot>,
+    progress: &mut ChainProgress,
+    shared: &Shared,
+) -> Option<&'s mut PluginSlot> {
+    let at = progress.next;
+    progress.next += 1;
+    let Some(former) = &progress.former else { return slots.get_mut(at) };
+
+    let entry = former.evaluators().nth(at)?;
+    if let Some(slot) = slots.iter_mut().find(|slot| Arc::ptr_eq(&slot.entry, entry)) {
+        return Some(slot);
+    }
+    gone.push(PluginSlot::new(entry, &shared.services.metrics));
+    gone.last_mut()
+}
+
+/// Whether a plugin gets this event. One that is only for other topics counts as passed.
+fn is_consulted(
+    slot: &PluginSlot,
+    event: &VerifiedEvent,
+    context: &Context<'_>,
+    only: Option<&[String]>,
+    progress: &mut ChainProgress,
+) -> bool {
+    let topics = progress.routed.as_deref().unwrap_or(context.topics);
+    if slot.entry.is_public_only == progress.is_public_only
+        && slot.is_among(only)
+        && slot.covers(event, context, topics)
+    {
+        return true;
+    }
+
+    let own = &slot.entry.applies_to.topics;
+    if !own.is_empty() && !topics.iter().any(|topic| own.contains(topic)) {
+        progress.passed.push(slot.entry.id.clone());
+    }
+    false
 }

@@ -4,6 +4,7 @@
 //! that hardly any stored ones are. If the relay allows only one subscription, it is shared with the
 //! backfill, and requests the events from the time in between when it opens again.
 
+mod opening;
 mod progress;
 mod quiet;
 mod refusals;
@@ -24,7 +25,7 @@ use super::{
     Signals, UpstreamRelay,
     backfill::{changed, has_sole_subscription},
     intake::IntakeBatch,
-    relay_query::{RelayQuery, is_broad},
+    relay_query::RelayQuery,
 };
 use crate::{
     backfill::Pending,
@@ -35,8 +36,6 @@ use quiet::{Signs, Test};
 use refusals::{Refusal, describe};
 use tally::{Counted, Tally};
 
-/// Subscriptions, unless the connection has room for fewer.
-const SUBSCRIPTIONS: usize = 6;
 /// How often the progress of live events is saved on a lasting connection.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(240);
 /// A sole subscription also requests events from this long before the backfill started, in seconds.
@@ -330,105 +329,6 @@ impl LiveSubscriptions<'_> {
         }
     }
 
-    /// Opens missing subscriptions, and closes those that are no longer wanted.
-    async fn subscribe(&mut self, demand: &RelayQuery) -> Result<(), RelayClientError> {
-        let limits = self.client.limits();
-        self.limits = limits;
-        let mut filters = Vec::new();
-        for wanted in &demand.wanted {
-            let pieces = self.client.fit(&wanted.filter);
-            filters.extend(pieces.into_iter().map(|piece| (wanted.part, piece)));
-        }
-        self.open.retain(|open| !open.is_silent);
-        self.apart.retain(|part| demand.wanted.iter().any(|wanted| wanted.part == *part));
-        self.wanted.clone_from(&filters);
-        self.open.retain(|open| open.filters.iter().any(|filter| filters.contains(filter)));
-        let missing = filters
-            .iter()
-            .filter(|filter| !self.open.iter().any(|open| open.filters.contains(filter)))
-            .cloned()
-            .collect();
-        let allowed = self.client.live_subscriptions().min(SUBSCRIPTIONS);
-        let grouped = |all: Vec<(QueryPartId, Filter)>| {
-            let (apart, together): (Vec<_>, Vec<_>) =
-                all.into_iter().partition(|(part, _)| self.apart.contains(part));
-            let mut groups = group_by_breadth(&limits, together, allowed);
-            for of_part in apart.chunk_by(|a, b| a.0 == b.0) {
-                groups.extend(limits.group(of_part.to_vec(), |(_, filter)| filter));
-            }
-            groups
-        };
-        let mut groups = grouped(missing);
-        // Each regrouping sends all filters again, which is too much for a secondary relay whenever it gets a new author.
-        let is_worth_it = !self.client.is_secondary()
-            || self.open.len() > allowed
-            || grouped(filters.clone()).len() <= allowed;
-        if self.open.len() + groups.len() > allowed && !self.open.is_empty() && is_worth_it {
-            // Regrouped, they may need fewer subscriptions. Events that are missed in between are fetched.
-            let open = std::mem::take(&mut self.open);
-            self.signals.missed(open.iter().flat_map(|open| &open.filters).map(|(part, _)| *part));
-            drop(open);
-            groups = grouped(filters);
-        }
-        let left_out: HashSet<QueryPartId> = groups
-            .iter()
-            .skip(allowed - self.open.len())
-            .flatten()
-            .map(|(part, _)| *part)
-            .collect();
-        *self.relay.polled.lock() = left_out;
-        let is_sole = has_sole_subscription(self.client);
-        for group in groups.into_iter().take(allowed - self.open.len()) {
-            let from = self.signals.fetched_at().saturating_sub(OVERLAP);
-            let asked: Vec<Filter> = group
-                .iter()
-                .map(|(_, filter)| {
-                    if is_sole {
-                        // Events that came during the backfill are stored ones now.
-                        Filter {
-                            since: Some(from.max(filter.since.unwrap_or(0))),
-                            ..filter.clone()
-                        }
-                    } else if *filter == Filter::default() {
-                        // Some relays match no live event to a filter without any condition.
-                        Filter { since: Some(1), limit: Some(1), ..Filter::default() }
-                    } else {
-                        Filter { limit: Some(1), ..filter.clone() }
-                    }
-                })
-                .collect();
-            // Boxed, because it is large and brief.
-            let subscribing = Box::pin(self.client.subscribe(asked));
-            let subscription = self.intake_batch.drain_while(subscribing).await?;
-            if self.signals.is_ready() && !is_sole {
-                // Events may have been missed since it was last open, or since it has been wanted.
-                self.signals.missed(group.iter().map(|(part, _)| *part));
-            }
-            // A sole subscription returns only a limited number of the events that came meanwhile. The others
-            // are missing; a time that is not recorded as complete is requested again.
-            let since = unix_now();
-            let open = Open {
-                id: rand::random(),
-                subscription,
-                filters: group,
-                opened: Instant::now(),
-                since,
-                new_from: if is_sole { from } else { since },
-                answered: false,
-                is_silent: false,
-                is_live: false,
-                signs: Signs::new(since),
-                tally: Tally::new(self.client),
-            };
-            self.open.push(open);
-        }
-        // Late answers may have left nothing to open.
-        if !self.open.is_empty() && self.open.iter().all(|open| open.answered) {
-            self.answered();
-        }
-        Ok(())
-    }
-
     fn check_timeouts(&mut self) {
         let now = Instant::now();
         let mut silence = None;
@@ -459,18 +359,4 @@ fn within(filter: &Filter, span: Span) -> Option<Filter> {
     let since = span.from.max(filter.since.unwrap_or(0));
     let until = span.until.min(filter.until.unwrap_or(u64::MAX));
     (since <= until).then(|| Filter { since: Some(since), until: Some(until), ..filter.clone() })
-}
-
-/// Groups filters into subscriptions. Broad ones stay among themselves, if that takes no more than `max`
-/// subscriptions.
-fn group_by_breadth(
-    limits: &RequestLimits,
-    filters: Vec<(QueryPartId, Filter)>,
-    max: usize,
-) -> Vec<Vec<(QueryPartId, Filter)>> {
-    let group = |filters| limits.group(filters, |(_, filter): &(QueryPartId, Filter)| filter);
-    let (broad, narrow) = filters.iter().cloned().partition(|(_, filter)| is_broad(filter));
-    let mut groups = group(narrow);
-    groups.extend(group(broad));
-    if groups.len() <= max { groups } else { group(filters) }
 }

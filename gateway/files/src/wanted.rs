@@ -199,7 +199,9 @@ impl Wanted {
             _ => MAX_PAUSE,
         };
         self.change(file, |want| {
-            want.stage = Stage::Paused(now + doubled(FIRST_PAUSE, 2 * want.failures, max));
+            let pause = doubled(FIRST_PAUSE, 2 * want.failures, max);
+            tracing::debug!(topic = %file.topic, ?obstacle, ?pause, "a file was not fetched; retrying");
+            want.stage = Stage::Paused(now + pause);
             want.failures += 1;
             want.obstacle = obstacle;
             want.is_awaited = false;
@@ -214,6 +216,7 @@ impl Wanted {
     }
 
     pub fn park(&mut self, file: &TopicFile, obstacle: Obstacle) {
+        tracing::debug!(topic = %file.topic, ?obstacle, "a file waits for room");
         self.change(file, |want| {
             want.stage = Stage::Parked;
             want.obstacle = obstacle;

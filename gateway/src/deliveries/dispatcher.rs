@@ -222,6 +222,8 @@ impl Deliveries {
             }
             Timing::After(delay) => whole_seconds(delay),
         };
+        tracing::debug!(to = to.channel.name(), why, delay_s = delay, "delivery will be repeated");
+
         // The tried events go to the end of the queue, so that they cannot block the others.
         let due_at = |n| unix_now() + delay + u64::from(n < MAX_WRAPS_PER_CONNECTION);
         let times =

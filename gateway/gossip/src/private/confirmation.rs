@@ -160,6 +160,7 @@ impl PrivateTopic {
         }
         let mut details = self.keep.details();
         if details.is_catching_up {
+            tracing::debug!(peer = %peer.fmt_short(), "the restored topic has caught up with a member");
             details.is_catching_up = false;
             self.unsaved.notify_one();
         }

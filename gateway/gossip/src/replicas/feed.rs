@@ -43,6 +43,8 @@ pub async fn serve(
     let Some(replicas) = &topic_sync.replicas else { return Ok(false) };
 
     let Follow { mut after } = wire::read(receive).await?;
+    tracing::debug!(peer = %peer.fmt_short(), "a replica follows this one");
+
     let mut decided = services.reader.decision_changes();
     let mut log = LogTail::new(&*context.start.reader);
     let mut ticks = interval(UPDATE_INTERVAL);

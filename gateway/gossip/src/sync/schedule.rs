@@ -357,8 +357,10 @@ impl SyncSchedule {
                 plan.due.map_or(retry, |due| due.min(retry))
             }
         };
+
         plan.due = Some(retry);
         plan.failures += 1;
+        tracing::debug!(peer = %peer.fmt_short(), ?ended, delay = ?retry.saturating_duration_since(now), "reconciliation will be repeated");
         plan.deep |= session.deep;
         if session.periodic {
             // Another neighbor takes this turn.

@@ -192,6 +192,7 @@ impl Runner {
     fn start(&self) -> Result<ProgramProcess, CallError> {
         let live_process =
             ProgramProcess::start(&self.launch, self.max_answer, Arc::clone(&self.log))?;
+        tracing::debug!(process = live_process.id(), "program of a plugin started");
         self.process.set(live_process.id());
         Ok(live_process)
     }
@@ -199,6 +200,7 @@ impl Runner {
     async fn end(&self, live_process: Option<ProgramProcess>) {
         self.process.set(None);
         if let Some(live_process) = live_process {
+            tracing::debug!(process = live_process.id(), "ending the program of a plugin");
             live_process.kill().await;
         }
     }

@@ -69,6 +69,8 @@ impl Session {
             None => Err(wrong_challenge()),
         };
         if let Err(reason) = checked {
+            tracing::debug!(%reason, "AUTH refused");
+
             // Without a challenge so far, the client now gets one to try again with.
             if self.auth.is_none() {
                 self.challenge().await?;
@@ -110,6 +112,7 @@ impl Session {
             return Err(self.refusal_of_phone(&key));
         }
 
+        tracing::debug!("client authenticated");
         self.relay.root.authenticated(key);
         self.note_private_use();
         Ok(())

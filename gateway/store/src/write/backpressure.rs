@@ -42,6 +42,11 @@ impl Backpressure {
     pub fn admit(&self) {
         let mut state = self.state.lock();
         if state.allowance == Some(0) {
+            if !state.is_flood {
+                tracing::debug!(
+                    "events arrive faster than old ones are removed; slowing them down"
+                );
+            }
             state.is_flood = true;
             self.changed.wait_while_for(&mut state, |state| state.allowance == Some(0), MAX_WAIT);
         }

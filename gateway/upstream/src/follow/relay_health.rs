@@ -97,9 +97,13 @@ impl Healths {
                         let pause = doubled(MIN_BACKOFF, record.given_up, MAX_BACKOFF);
                         record.given_up += 1;
                         record.state = State::Dead { until: now + pause };
+                        tracing::debug!(%relay, ?pause, "relay given up for a while");
                     }
                 }
-                State::Dead { until } if until <= now => record.state = State::Unknown,
+                State::Dead { until } if until <= now => {
+                    tracing::debug!(%relay, "relay may be tried again");
+                    record.state = State::Unknown;
+                }
                 _ => {}
             }
             is_known(relay)

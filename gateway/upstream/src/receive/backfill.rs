@@ -38,7 +38,7 @@ pub(crate) const MAX_QUIET_CUTS: u32 = 3;
 const WEIGHT_OF_POSTS: f64 = 10.0;
 
 /// What is fetched next of a query.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Job {
     /// Its last days, so that these come before the older events of other queries.
     Newest,
@@ -189,6 +189,7 @@ impl BackfillRun<'_> {
     async fn start_over_if_authenticated(&mut self) {
         let client = self.backfill.client;
         let Some(earlier) = self.earlier.take_if(|_| client.is_authenticated()) else { return };
+        tracing::debug!("authenticated; the backfill starts over");
         self.backfill = self.relay.backfill_on(client);
         for (part, spans) in earlier {
             if let Ok(coverage) = self.relay.backfill.coverage(part).await {
@@ -380,6 +381,7 @@ impl BackfillRun<'_> {
     }
 
     async fn fetch(&mut self, query: &QueryPart, job: Job) -> Result<(), RelayClientError> {
+        tracing::debug!(query = ?query.part, ?job, "backfill of a query started");
         if !mem::replace(&mut self.is_busy, true) {
             self.signals.set_fetched_at(unix_now());
         }

@@ -30,6 +30,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::{
     backfill::{Backfill, BackfillState},
@@ -246,6 +247,15 @@ impl UpstreamRelay {
 
     /// Runs until the token is cancelled.
     pub async fn run(self: Arc<Self>, token: CancellationToken) {
+        self.serve(token).instrument(self.span()).await;
+    }
+
+    /// Names the relay in the debug messages of its tasks.
+    pub fn span(&self) -> tracing::Span {
+        tracing::debug_span!("relay", stream = &*self.source.stream, url = &*self.source.url)
+    }
+
+    async fn serve(&self, token: CancellationToken) {
         tokio::select! {
             // First, so that a connection that ends by this is not reported as lost.
             biased;

@@ -268,6 +268,8 @@ impl RemoteRelay {
             let was_away = state.not_before.take().is_some();
             (state.links.len(), was_away)
         };
+        tracing::debug!(url = &*self.url, purpose = ?link.purpose, count, "connection to a relay opened");
+
         if self.max_connections().is_some_and(|max| count > max) {
             self.learn("", Limit::Connections, count, Duration::ZERO);
         }

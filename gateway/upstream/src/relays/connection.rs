@@ -187,7 +187,7 @@ impl Connection {
                 Ok((answer, sent_at.elapsed().saturating_sub(self.stalled() - stalled)))
             }
             Err(NegError::Refused(why) | NegError::Notice(why)) if is_rate_limit(&why) => {
-                self.relay().pacing.record_objection(Lane::Requests, sent_at);
+                self.relay().record_objection(Lane::Requests, sent_at);
                 Err(NegError::RateLimited(why))
             }
             Err(error) => Err(error),

@@ -172,13 +172,14 @@ impl Pacing {
     }
 
     /// Records that the relay has refused a message for its rate. Those that were in flight together count once.
-    pub fn record_objection(&self, lane: Lane, sent_at: Instant) {
+    /// Returns the pause, if a new one begins.
+    pub fn record_objection(&self, lane: Lane, sent_at: Instant) -> Option<Duration> {
         let mut state = self.0.lock();
         let now = Instant::now();
         state.forget_old_objections(now);
         let previous = state.pauses[lane as usize];
         if previous.is_some_and(|pause| sent_at < pause.until) {
-            return;
+            return None;
         }
         let doublings = match previous {
             Some(Pause { answers: 0, doublings, .. }) => doublings.saturating_add(1),
@@ -199,6 +200,7 @@ impl Pacing {
         let max = if lane == Lane::Events { MAX_EVENT_PAUSE } else { MAX_PAUSE };
         let until = now + doubled(MIN_PAUSE, doublings, max);
         state.pauses[lane as usize] = Some(Pause { since: now, until, doublings, answers: 0 });
+        Some(until - now)
     }
 
     /// Records that the relay has answered a message without objecting.

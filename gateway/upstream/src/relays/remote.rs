@@ -262,12 +262,19 @@ impl RemoteRelay {
         self.loaded.get_or_init(load).await;
     }
 
+    /// Records that the relay has refused a message for its rate.
+    pub(super) fn record_objection(&self, lane: Lane, sent_at: Instant) {
+        if let Some(pause) = self.pacing.record_objection(lane, sent_at) {
+            tracing::debug!(url = &*self.url, ?lane, ?pause, "the relay limits the rate; pausing");
+        }
+    }
+
     /// Classifies a NOTICE on any connection, and pauses if it objects to the rate.
     pub(super) fn read_notice(&self, text: &str) -> NoticeKind {
         if self.harmless_notices.lock().contains(&wording(text)) {
             NoticeKind::Harmless
         } else if is_rate_limit(text) {
-            self.pacing.record_objection(Lane::All, Instant::now());
+            self.record_objection(Lane::All, Instant::now());
             self.send_window.record_rate_limit();
             NoticeKind::RateLimit
         } else {

@@ -187,7 +187,10 @@ impl RelayStatusTracker {
         let value = change(&mut now);
         let state = now.state;
         drop(now);
-        self.state.send_if_modified(|known| std::mem::replace(known, state) != state);
+
+        if self.state.send_if_modified(|known| std::mem::replace(known, state) != state) {
+            tracing::debug!(?state, "state of a relay changed");
+        }
         value
     }
 

@@ -32,8 +32,9 @@ impl Work {
         let due_jobs = stream::repeat(()).then(|()| queue.next()).boxed();
         let jobs = due_jobs.for_each_concurrent(MAX_RUNNING, |job| async move {
             // The store logs why it fails.
-            let end = self.run_job(queue, &job, idle).await;
-            queue.finish(&job, end.unwrap_or(RunEnd::Undecided));
+            let end = self.run_job(queue, &job, idle).await.unwrap_or(RunEnd::Undecided);
+            tracing::debug!(plugin = self.entry.id, ?end, "job has run");
+            queue.finish(&job, end);
         });
         tokio::join!(self.run_timer(idle), jobs.boxed());
     }

@@ -6,6 +6,7 @@ use nostr_gateway_protocol::PublicKey;
 use nostr_gateway_sys::clock::unix_now;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::FollowActor;
 use crate::{
@@ -56,6 +57,7 @@ impl FollowActor {
             self.visits.closed(&relay, open.relay.status().is_complete(), unix_now());
             self.healths.closed(&relay);
             open.token.cancel();
+            tracing::debug!(%relay, "relay no longer stays open");
         }
         let staying = self.asked.iter().filter(|(relay, _)| self.stays_open(relay));
         let demands =
@@ -84,6 +86,7 @@ impl FollowActor {
     }
 
     fn open_relay(&mut self, address: RelayAddress, demand: RelayQuery) {
+        tracing::debug!(relay = %address, "relay stays open from now on");
         self.cancel_visit(&address);
         let (sender, receiver) = watch::channel(demand);
         let relay = (self.start.open)(&address.shared(), receiver, self.trust(&address), true);
@@ -160,6 +163,7 @@ impl FollowActor {
     }
 
     fn start_visit(&mut self, address: RelayAddress, errand: Errand) {
+        tracing::debug!(relay = %address, ?errand, "visit started");
         let config = &self.start.config;
         let all = self.asked.get(&address).map(|asked| asked.demand(config)).unwrap_or_default();
         let mut demand =
@@ -182,7 +186,7 @@ impl FollowActor {
         let ends = self.visit_ends.0.clone();
         self.start.tasks.spawn("upstream visit", async move {
             let visiting = async {
-                let result = Box::pin(relay.visit()).await;
+                let result = Box::pin(relay.visit().instrument(relay.span())).await;
                 // Fails if the stream has stopped.
                 let _ = ends.send(VisitEnd { address, relay, result }).await;
             };

@@ -55,6 +55,8 @@ impl RemoteRelay {
         purpose: Purpose,
         took: Duration,
     ) -> Unavailable {
+        tracing::debug!(url = &*self.url, ?purpose, %error, "cannot connect to a relay");
+
         let requested = requested_delay(&error);
         // These say nothing about the relay: other work may skip the address check, or use another proxy.
         let is_of_caller = matches!(error, RelayClientError::PrivateAddress(_))
@@ -91,6 +93,8 @@ impl RemoteRelay {
     pub(in crate::relays) fn release(&self, link: &Link) {
         let why = link.end_reason();
         link.close();
+        tracing::debug!(url = &*self.url, purpose = ?link.purpose, ?why, "connection to a relay released");
+
         let (has_answered, lost_request) = {
             let usage = link.usage.lock();
             (usage.has_answered, usage.lost_request_bytes)

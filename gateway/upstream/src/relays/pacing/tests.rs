@@ -63,7 +63,8 @@ async fn pauses_double_and_messages_in_flight_together_count_once() {
     let (pacing, ticket) = (Pacing::new(), request(Priority::Live, 0));
     for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
         let sent_at = Instant::now();
-        (0..64).for_each(|_| pacing.record_objection(Lane::Requests, sent_at));
+        let pauses = (0..64).filter_map(|_| pacing.record_objection(Lane::Requests, sent_at));
+        assert_eq!(Vec::from_iter(pauses.map(|pause| pause.as_millis())), [seconds * 1_000]);
         assert_eq!(pacing.events_paused_until(), None);
         assert_eq!(delays(&pacing, &[ticket]).await, [seconds * 1_000]);
     }

@@ -93,7 +93,7 @@ impl Connection {
                 Count::Unknown
             }
             CountAnswer::Closed(why) | CountAnswer::Notice(why) if is_rate_limit(&why) => {
-                self.relay().pacing.record_objection(Lane::Requests, sent_at);
+                self.relay().record_objection(Lane::Requests, sent_at);
                 Count::Unknown
             }
             CountAnswer::Closed(_) => Count::Refused,

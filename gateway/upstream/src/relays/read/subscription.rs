@@ -194,7 +194,7 @@ impl Subscription {
             Item::Closed(reason) if is_rate_limit(&reason) => {
                 // One that was live counts from now.
                 let sent_at = if self.has_answer { Instant::now() } else { self.sent_at };
-                self.connection.relay().pacing.record_objection(Lane::Requests, sent_at);
+                self.connection.relay().record_objection(Lane::Requests, sent_at);
                 Reply::Refused(RequestFailure::RateLimited(reason))
             }
             Item::Closed(reason) => Reply::Refused(RequestFailure::Closed(reason)),

@@ -297,7 +297,7 @@ impl Connection {
                 SendResult::Accepted { is_new }
             }
             OkMeaning::RateLimited => {
-                self.relay().pacing.record_objection(Lane::Events, sent_at);
+                self.relay().record_objection(Lane::Events, sent_at);
                 self.relay().send_window.record_rate_limit();
                 self.rate_limited(&ack.message)
             }

@@ -15,7 +15,7 @@ fmt:
     cargo fmt --all
     cd plugins && cargo fmt --all
     cd gateway/fuzz && cargo fmt
-    cd gateway/benches && cargo fmt
+    cd tests/microbenchmarks && cargo fmt
     npx --yes prettier@3.6.2 --write gateway/src/page/static/*.js gateway/src/page/static/*.css gateway/src/page/static/types.d.ts
 
 # Formatting and lints of the gateway and its tests
@@ -63,8 +63,8 @@ fuzz PARSER SECONDS="60":
 
 # Measures single functions: `just bench hot verify`, `just bench queries`
 bench NAME *FILTER:
-    cp Cargo.lock gateway/benches/
-    cargo bench --manifest-path gateway/benches/Cargo.toml --target-dir "$CI_TARGET" --bench {{NAME}} -- {{FILTER}}
+    cp Cargo.lock tests/microbenchmarks/
+    cargo bench --manifest-path tests/microbenchmarks/Cargo.toml --target-dir "$CI_TARGET" --bench {{NAME}} -- {{FILTER}}
 
 # Client libraries against the gateway: nostr-tools, NDK, nostr-sdk; `just clients ndk` runs one
 clients *LIBRARY:

@@ -40,7 +40,7 @@ RULES = [
     Rule("*Cargo.toml .ci/*", steps="*", packages="*", modules="*"),
     # The gateway.
     Rule("gateway/bench/*", modules="bench timing::measure"),
-    Rule("gateway/benches/* gateway/fuzz/*"),
+    Rule("tests/microbenchmarks/* gateway/fuzz/*"),
     Rule("gateway/files/*", modules="files*"),
     Rule("gateway/gossip/*", modules=GOSSIP),
     Rule("gateway/plugin-host/*", modules=PLUGINS),

@@ -1,4 +1,4 @@
-//! Lists the migrations for `src/open.rs`. sqlx has a macro for this, but it needs a second build of sqlx
+//! Lists the migrations for `src/database/open.rs`. sqlx has a macro for this, but it needs a second build of sqlx
 //! and SQLite.
 
 use std::{env, error::Error, fmt::Write, fs, path::Path};

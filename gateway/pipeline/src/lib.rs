@@ -36,9 +36,9 @@
 //! | deferred | it is stored, and may be shared in some seconds | [`DeferredSharing`] |
 //! | hidden | it is stored and in its topics, but not shown to clients | [`event::hiding::Hide`] |
 //!
-//! Two released names say "held" for deferred: [`LocalReason::NewAuthor`] and the table `held_events`.
+//! Two released names say "held" for deferred: the table `held_events`, and the value of [`LocalReason::NewAuthor`].
 //!
-//! The crates above this one do not use each other. So it also has the traits in which they meet, such as
+//! The crates above this one do not use each other. So it also has the [`traits`] in which they meet, such as
 //! [`PeerStore`] and [`SecretStore`], and what all of them need: [`metrics`], [`settings`] and [`audit`].
 
 pub mod audit;

@@ -149,7 +149,7 @@ impl OwnerService {
             || (!viewer.private_topics().is_empty() && may_follow_another())
     }
 
-    /// Applies the rule, and reads what is needed of an event after the pipeline has taken it. Rare steps are boxed,
+    /// Applies the rule, and saves what is still needed once the pipeline owns the event. Rare steps are boxed,
     /// because this future is allocated for every event.
     async fn prepare(
         &self,

@@ -30,7 +30,7 @@ async fn refusals_of_the_pipeline_are_found_with_and_without_the_gateway() {
     let builder = judging(GatewayBuilder::new(GATEWAY, "A"), r#"["in"]"#)
         .topics(&["town"])
         .table("[[retention]]\nkinds = [7]\nmax_age_s = 60\n")
-        .env("RUST_LOG", "info,nostr_gateway::pipeline::event::refusals=debug");
+        .env("RUST_LOG", "info,nostr_gateway::pipeline::refusals=debug");
     let mut gateway = builder.start().await;
     let (keys, spammer, now) = (Keys::generate(), Keys::generate(), events::now());
     gateway.command(&["ban", &spammer.public_key().to_hex()]).await.assert_success();

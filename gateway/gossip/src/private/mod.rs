@@ -5,7 +5,7 @@
 //! - `lifecycle.rs` has the operator's commands: create, join, invite, rotate, leave. `startup.rs` joins the
 //!   saved topics again.
 //! - `handshake.rs` is the handshake at the beginning of every direct stream, and `stream.rs` has its messages.
-//! - `actor.rs` runs one topic: the swarms of its epochs, and handshakes with members (queued by
+//! - `actor/` runs one topic: the swarms of its epochs, and handshakes with members (queued by
 //!   `handshake_queue.rs`).
 //! - `invite_records.rs` keeps invites usable after a rotation.
 //! - `confirmation.rs` pauses sending while the members are in doubt, as after `restore.rs` or `recovery.rs`.

@@ -194,7 +194,7 @@ impl TopicActor {
         let origin = Origin::Gossip { topic: topic.clone(), peer };
         let candidate = delivered.into_candidate(origin, self.ingest.private_topics());
 
-        // The pipeline calls this as soon as the policy has accepted the event, without waiting for the disk.
+        // The pipeline calls this when the policy has accepted the event; for a version, only after the commit.
         let validations = Arc::new(Mutex::new(validations));
         let to_forward = validations.clone();
         let forward = Box::new(move || {

@@ -1,4 +1,4 @@
-//! What the sender of an event asks for. `placement.rs` decides what it gets.
+//! What the sender of an event asks for. `placement/` decides what it gets.
 
 use nostr_gateway_protocol::{Event, TopicName};
 

@@ -1,6 +1,6 @@
 //! The audience of an event: who may read it here, and by which ways it may leave.
 //!
-//! `placement.rs` computes it, and the store saves it with the event. Readers pass [`Viewer::may_read`], and
+//! `mod.rs` computes it, and the store saves it with the event. Readers pass [`Viewer::may_read`], and
 //! topics and relays [`Audience::barred_from`].
 //!
 //! [`Viewer::may_read`]: crate::Viewer::may_read

@@ -1,4 +1,4 @@
-//! Carries data over from the database that a restore has set aside, as `restore_rules.rs` declares.
+//! Carries data over from the database that a restore has set aside, as `rules.rs` declares.
 
 mod aside;
 mod rows;

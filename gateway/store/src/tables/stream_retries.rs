@@ -1,7 +1,7 @@
 //! The table `upstream_retries`: events of streams that jobs have refused.
 //!
 //! A stream's cursor has passed such an event, so only its id can bring it back. [`StreamRetry`] says when it
-//! becomes due. `discarded.rs` does the same for peers.
+//! becomes due. `events/discarded/` does the same for peers.
 
 use std::time::Duration;
 

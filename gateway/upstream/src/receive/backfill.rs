@@ -265,8 +265,8 @@ impl BackfillRun<'_> {
         let since = mem::replace(&mut self.looked_back_at, unix_now());
         let mut parts = self.relay.polled();
 
-        // No test of a subscription finds a missed event that is dated before the others. Beside a secondary relay, there is another
-        // for most authors, and a look-back that is behind needs the quota.
+        // No test of a subscription finds a missed event that is dated before the others. Most authors of a secondary
+        // relay are read at another one, too, and a look-back that is behind needs the quota.
         let mut doubtful = self.signals.take_renewed();
         if self.backfill.client.is_secondary() {
             doubtful.clear();

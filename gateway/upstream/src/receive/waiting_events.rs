@@ -1,4 +1,4 @@
-//! The events of one relay that plugins hold. `relay/waiting.rs` follows them until their jobs have decided.
+//! The events of one relay that plugins hold. `waiting.rs` follows them until their jobs have decided.
 
 use std::mem;
 

@@ -4,15 +4,15 @@
 //! | Call | Rule | File |
 //! |---|---|---|
 //! | [`RemoteRelay::connect`] | backoff, sharing of connections, and turns if there are too few | `connect.rs` |
-//! | [`Connection::fetch`] | only a whole answer is [`Answer::Complete`] | `fetch.rs` |
-//! | [`Connection::batch`] | a short answer is whole only if the relay still sends events after it | `evidence.rs` |
-//! | [`Connection::count`] | an answer with fewer events than the relay has counted is cut | `counts.rs` |
-//! | [`Connection::subscribe`] | a NOTICE may be a refusal | `subscription.rs` |
-//! | [`Connection::diagnose`] | a refusal may show a limit, which all later requests keep | `diagnosis.rs` |
-//! | [`Connection::send`] | the last checks of an event, and what its OK means | `send.rs` |
+//! | [`Connection::fetch`] | only a whole answer is [`Answer::Complete`] | `read/fetch/` |
+//! | [`Connection::batch`] | a short answer is whole only if the relay still sends events after it | `read/evidence.rs` |
+//! | [`Connection::count`] | an answer with fewer events than the relay has counted is cut | `read/counts.rs` |
+//! | [`Connection::subscribe`] | a NOTICE may be a refusal | `read/subscription.rs` |
+//! | [`Connection::diagnose`] | a refusal may show a limit, which all later requests keep | `read/diagnosis.rs` |
+//! | [`Connection::send`] | the last checks of an event, and what its OK means | `send/` |
 //!
-//! All messages wait for their turn in `pacing.rs`. Before that, requests wait for `read_budget.rs`, and events for a
-//! place in `send_window.rs`. Callers keep what differs between them: which events they want, their saved progress, and
+//! All messages wait for their turn in `pacing.rs`. Before that, requests wait for `read/read_budget.rs`, and events for a
+//! place in `send/send_window.rs`. Callers keep what differs between them: which events they want, their saved progress, and
 //! when they give up.
 
 mod access;

@@ -160,7 +160,7 @@ impl<'a> Swarms<'a> {
         }
     }
 
-    /// Returns whether the sender had another swarm before.
+    /// Returns whether the sender's target has changed.
     fn publish_in(&self, epoch: Option<EpochId>) -> bool {
         let swarm = self.joined.iter().find(|swarm| Some(swarm.epoch) == epoch);
         let target = swarm.map(EpochSwarm::place);

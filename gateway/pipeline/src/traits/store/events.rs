@@ -49,7 +49,7 @@ pub enum Presence {
 pub enum Tombstone {
     /// Its author, or the recipient of a gift wrap (NIP-09).
     Deleted,
-    /// Its author, by a request to vanish that is newer than the event (NIP-62).
+    /// One of these, by a request to vanish that is not older than the event (NIP-62).
     Vanished,
     /// The operator. It is accepted again when a client publishes or the operator imports it, but not from peers or
     /// relays.

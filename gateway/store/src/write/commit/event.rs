@@ -47,8 +47,9 @@ impl Committer<'_> {
             return Ok(WriteOutcome::Duplicate);
         }
 
-        // A request that is not public deletes the versions of an address only for its own audience.
         let author = self.author(connection, event)?;
+
+        // A request that is not public deletes the versions of an address only for its own audience.
         if placement.audience != Audience::Public
             && tombstones::covers(connection, event, placement)?
         {
@@ -158,7 +159,7 @@ impl Committer<'_> {
         let account =
             account.and_then(|account| self.memory.budgets.account_for(&event.pubkey, account));
 
-        // A request is applied before it has a row. Its tombstones are evicted with it, unless it is kept.
+        // A request is applied before it has a row. A stranger's tombstones are evicted with it.
         let evicted_with = account.is_some().then_some(row);
         self.apply_request(connection, author, write, evicted_with)?;
 

@@ -37,7 +37,7 @@ pub(crate) fn open(path: &Path) -> Result<(Connection, Vec<Connection>), OpenErr
     maintenance::shrink_at_start(&write).map_err(failed)?;
     // The checkpoint thread does it.
     write.pragma_update(None, "wal_autocheckpoint", 0).map_err(failed)?;
-    write.set_prepared_statement_cache_capacity(64);
+    sqlite::reuse_statements(&write).map_err(failed)?;
     tag_index::fill_if_missing(&mut write).map_err(failed)?;
     deletion_requests::apply_stored_requests(&mut write).map_err(failed)?;
     let read =

@@ -151,7 +151,7 @@ pub(crate) fn reader(path: &Path) -> Result<Connection, rusqlite::Error> {
     read.pragma_update(None, "query_only", true)?;
     // Reader threads map the database file into memory, and need this only for the write-ahead log.
     read.pragma_update(None, "cache_size", -2_000)?;
-    read.set_prepared_statement_cache_capacity(64);
+    sqlite::reuse_statements(&read)?;
     Ok(read)
 }
 

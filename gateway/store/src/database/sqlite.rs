@@ -14,7 +14,7 @@ use std::{
 };
 
 use nostr_gateway_sys::filesystem::identity;
-use rusqlite::{Connection, OpenFlags, ffi};
+use rusqlite::{Connection, OpenFlags, config::DbConfig, ffi};
 
 pub use nostr_gateway_sys::filesystem::{flush, flush_folder};
 
@@ -189,9 +189,35 @@ pub fn flush_checkpoints(connection: &Connection) -> rusqlite::Result<()> {
     connection.pragma_update(None, "checkpoint_fullfsync", true)
 }
 
+/// Lets a connection prepare each statement once. By default, SQLite plans a statement again for every value that might
+/// change its plan, such as a `LIMIT` or a column of an index. That costs more than most of our statements.
+pub(crate) fn reuse_statements(connection: &Connection) -> rusqlite::Result<()> {
+    connection.set_prepared_statement_cache_capacity(64);
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
+    use rusqlite::StatementStatus;
+
     use super::*;
+
+    #[test]
+    fn new_values_do_not_prepare_a_statement_again() {
+        let times_prepared_again = |connection: &Connection| {
+            let mut statement = connection.prepare_cached("SELECT 1 LIMIT ?1").unwrap();
+            for limit in 1..=3 {
+                assert!(statement.exists([limit]).unwrap());
+            }
+            statement.get_status(StatementStatus::RePrepare)
+        };
+        assert_eq!(times_prepared_again(&Connection::open_in_memory().unwrap()), 3);
+
+        let connection = Connection::open_in_memory().unwrap();
+        reuse_statements(&connection).unwrap();
+        assert_eq!(times_prepared_again(&connection), 0);
+    }
 
     #[test]
     fn an_old_sqlite_is_rejected_with_instructions() {

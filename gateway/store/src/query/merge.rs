@@ -30,9 +30,8 @@ pub(super) fn author_kind(author: u32, kind: u16) -> Key {
 }
 
 impl Index {
-    /// The query names its index so that SQLite neither sorts nor scans the table. It has no LIMIT, because
-    /// SQLite uses the value of a LIMIT for planning and would plan a bound one again at each execution. The
-    /// caller stops reading instead.
+    /// The query names its index so that SQLite neither sorts nor scans the table. The caller stops reading
+    /// when it has enough.
     pub const fn sql(self) -> &'static str {
         match self {
             Self::AuthorKind => {

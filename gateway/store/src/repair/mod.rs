@@ -181,7 +181,7 @@ async fn edit<T: Send + 'static>(
         let mut database = sqlite::open_draft(&path)?;
         // Rows arrive in the order of their pages.
         database.pragma_update(None, "foreign_keys", false)?;
-        database.set_prepared_statement_cache_capacity(64);
+        sqlite::reuse_statements(&database)?;
         let result = change(&mut database)?;
         database.close().map_err(|(_, error)| error)?;
         #[allow(clippy::disallowed_methods, reason = "not live: its only connection is closed")]

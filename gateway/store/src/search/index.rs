@@ -353,7 +353,7 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     connection.pragma_update(None, "cache_size", -4_000)?;
     connection.pragma_update(None, "wal_autocheckpoint", 1_000)?;
     connection.pragma_update(None, "journal_size_limit", 4 << 20)?;
-    connection.set_prepared_statement_cache_capacity(64);
+    sqlite::reuse_statements(&connection)?;
     Ok(connection)
 }
 
@@ -366,7 +366,7 @@ pub(super) fn reader(path: &Path) -> rusqlite::Result<Connection> {
     connection.busy_timeout(Duration::from_secs(1))?;
     connection.pragma_update(None, "query_only", true)?;
     connection.pragma_update(None, "cache_size", -1_000)?;
-    connection.set_prepared_statement_cache_capacity(64);
+    sqlite::reuse_statements(&connection)?;
     Ok(connection)
 }
 

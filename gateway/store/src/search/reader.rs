@@ -18,7 +18,6 @@ pub(crate) const PARTS: &str = "SELECT part, newest FROM parts";
 
 /// The matches between two keys in one part.
 pub(crate) fn matches_sql(part: i64) -> String {
-    // No LIMIT, because SQLite would plan a statement with a bound LIMIT again at each execution.
     format!(
         "SELECT rowid FROM part_{part} WHERE part_{part} MATCH ?1 AND rowid >= ?2 AND rowid < ?3 \
          ORDER BY rowid DESC"

@@ -8,7 +8,6 @@ use rusqlite::{Connection, params_from_iter};
 use super::{Entry, progress::Progress};
 use crate::{database::open, events::event_rows::RowPosition};
 
-/// Has no LIMIT, because SQLite would plan a bound one again at each execution.
 pub(crate) const RANGE: &str = "SELECT created_at, event FROM tags \
      WHERE key = ?4 AND (created_at, event) < (?1, ?2) \
      AND created_at >= ?3 ORDER BY created_at DESC, event DESC";

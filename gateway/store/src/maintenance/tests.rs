@@ -10,7 +10,8 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    Audience, EventReader, EventWriter, Placement, Presence, Scope, Tombstone, Write, WriteOutcome,
+    Audience, EventReader, EventWriter, Placement, Presence, Removal, Scope, Tombstone, Write,
+    WriteOutcome,
 };
 use nostr_gateway_protocol::{Event, Filter, TopicName, VerifiedEvent, kinds, test_events::Author};
 use tokio::sync::oneshot;
@@ -177,6 +178,29 @@ async fn a_rule_covers_its_kinds_and_its_topic() {
     assert_eq!(bench.presence(&old, &["cats"]).await, Presence::PastRetention);
     assert_eq!(bench.presence(&old, &["dogs"]).await, Presence::Unknown);
     assert_eq!(bench.presence(&hours_old(2, 1, 1), &["cats"]).await, Presence::Unknown);
+    bench.store.close().await;
+}
+
+#[tokio::test]
+async fn space_in_a_topic_lifts_its_cutoff_and_only_its_own_horizon() {
+    let rule = RetentionConfig { topic: "cats".into(), max_events: 2, ..Default::default() };
+    let mut bench = Bench::with(&[rule]).await;
+    let events = [1, 2, 3].map(|hours| hours_old(1, 1, hours));
+    bench.write_to(events.to_vec(), &["cats"]).await;
+    bench.round().await;
+    let old = hours_old(2, 1, 5);
+    assert_eq!(bench.presence(&old, &["cats"]).await, Presence::PastRetention);
+
+    let topics = ["cats", "dogs"].map(|name| TopicName::new(name).unwrap());
+    let horizons = topics.clone().map(|topic| (topic, 1_000));
+    bench.maintenance.as_ref().unwrap().horizons.write().extend(horizons);
+    let (store, removal) = (bench.store.clone(), Removal::Event(events[0].id));
+    tasks::blocking(move || store.remove(removal)).await.unwrap().unwrap();
+    bench.round().await;
+
+    assert_eq!(bench.presence(&old, &["cats"]).await, Presence::Unknown);
+    let since = topics.map(|topic| bench.store.retention_filter.strangers_since(&topic));
+    assert_eq!(since, [0, 1_000]);
     bench.store.close().await;
 }
 

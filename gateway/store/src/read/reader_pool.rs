@@ -417,3 +417,45 @@ impl TimeSharing for TimeSlice {
         self.pool.is_exhausted.load(Ordering::Relaxed)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn a_query_goes_to_another_thread_if_a_new_one_cannot_open_the_database() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("missing.db");
+        let connections = vec![Connection::open_in_memory().unwrap()];
+        let limits = PoolLimits { running: 2, threads: 2, reserved: 0 };
+        let pool = ReaderPool::start("reader", &missing, connections, limits, None).unwrap();
+
+        // Each query reports its thread, and occupies it until `release` is dropped.
+        let (report, started) = crossbeam_channel::bounded(2);
+        let (release, released) = crossbeam_channel::bounded::<()>(0);
+        let run = |number: u64| {
+            let (report, released) = (report.clone(), released.clone());
+            let job = move |_: &Connection, _: TimeSlice| {
+                report.send((number, thread::current().id())).unwrap();
+                released.recv().unwrap_err();
+            };
+            pool.run(QueryClient::Gateway(number), Box::new(job)).unwrap();
+        };
+        run(1);
+        let (_, first_thread) = started.recv_timeout(TIMEOUT).unwrap();
+
+        run(2);
+        let new_thread = pool.lock().threads.remove(1);
+        new_thread.join().unwrap();
+        assert!(started.is_empty());
+        assert!(pool.is_exhausted.load(Ordering::Relaxed));
+
+        drop(release);
+        assert_eq!(started.recv_timeout(TIMEOUT).unwrap(), (2, first_thread));
+        for thread in pool.close() {
+            thread.join().unwrap();
+        }
+    }
+}

@@ -331,3 +331,23 @@ async fn stored_requests_are_restricted_once() {
         world.store.close().await;
     }
 }
+
+/// Earlier versions saved no authors of discarded events.
+#[tokio::test]
+async fn a_deleted_target_without_a_saved_author_counts_only_for_authors_in_its_topic() {
+    let world = World::new().await;
+    let World { store, family, .. } = &world;
+    write_as(store, &deletion(ALICE, 20, &[family]), &["family"], true).await;
+    write_as(store, &Author::new(BOB).verified(10, 1, &[], ""), &["family"], true).await;
+    write_as(store, &Author::new(EVE).verified(10, 1, &[], ""), &["friends"], true).await;
+    assert_eq!(world.place(&deletion(BOB, 21, &[family])).await, None);
+
+    let sql = "UPDATE gone SET author = NULL";
+    store.change(move |connection| connection.execute(sql, [])).await.unwrap();
+
+    let in_family = Some((true, vec!["family".to_owned()]));
+    assert_eq!(world.place(&deletion(ALICE, 21, &[family])).await, in_family);
+    assert_eq!(world.place(&deletion(BOB, 21, &[family])).await, in_family);
+    assert_eq!(world.place(&deletion(EVE, 21, &[family])).await, None);
+    store.close().await;
+}

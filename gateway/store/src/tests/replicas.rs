@@ -106,3 +106,33 @@ async fn a_local_copy_counts_as_private_once_another_replica_has_told_so() {
         assert_eq!(present().await, Audience::Private, "{reason:?}");
     }
 }
+
+#[tokio::test]
+async fn an_operators_deletion_ends_at_other_replicas_when_the_event_is_published_again() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (first, second) = (open_replica(&dirs[0]).await, open_replica(&dirs[1]).await);
+    let [note, other] = [10, 11].map(|at| Author::new(1).verified(at, 1, &[], ""));
+    for store in [&first, &second] {
+        write_for(store, &note, Audience::Public).await;
+        write_for(store, &other, Audience::Public).await;
+    }
+
+    let ids = vec![note.id, other.id];
+    let refused = async || second.discarded_ids(topic("replicas"), ids.clone()).await.unwrap();
+    let presence = async |event: &VerifiedEvent| {
+        let (store, event) = (second.clone(), event.clone());
+        tasks::blocking(move || store.presence(&event, &[])).await.unwrap().unwrap()
+    };
+
+    let (store, removal) = (first.clone(), Removal::Events(ids.clone()));
+    tasks::blocking(move || store.remove(removal)).await.unwrap().unwrap();
+    obey(&second, &first).await;
+    assert_eq!(refused().await, [(10, note.id), (11, other.id)]);
+    assert_eq!(presence(&note).await, Presence::Tombstoned(Tombstone::Removed));
+
+    assert!(matches!(write(&first, &note, &[]).await, WriteOutcome::New(_)));
+    obey(&second, &first).await;
+    assert_eq!(refused().await, [(11, other.id)]);
+    assert_eq!(presence(&note).await, Presence::Unknown);
+    assert_eq!(presence(&other).await, Presence::Tombstoned(Tombstone::Removed));
+}

@@ -1,7 +1,7 @@
 //! Tests what senders save.
 
 use nostr_gateway_pipeline::{
-    EventWriter, Removal, StreamRelay,
+    EventWriter, Origin, Removal, StreamRelay,
     sending::{
         Answers, DropCause, DropState, DroppedEvent, Moment, SendSettings, SendStore, SendingStream,
     },
@@ -9,7 +9,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::{EventId, Filter, test_events::Author};
 use nostr_gateway_sys::tasks;
 
-use super::{open, topic, write};
+use super::{open, topic, write, write_from};
 use crate::sending::owed::oldest_unconfirmed;
 
 fn relay(stream: &str) -> StreamRelay {
@@ -118,4 +118,36 @@ async fn the_oldest_owed_event_is_found_in_each_of_its_topics() {
         store.change(|_| Ok(0)).await.unwrap();
         assert_eq!(oldest_unconfirmed(&database, &topic(name), before).unwrap(), oldest);
     }
+}
+
+#[tokio::test]
+async fn a_stream_with_context_owes_answers_to_what_it_selects_or_has_received() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let filter = Filter::parse(r##"{"#t":["cats"]}"##).unwrap();
+    let settings = SendSettings { filter, context: true, ..SendSettings::default() };
+    let mut stream = SendingStream { name: "s".into(), ..SendingStream::default() };
+    stream.configure(vec!["wss://a".into()], settings, true, Moment::default());
+    store.save_streams(vec![stream]).await.unwrap();
+
+    let author = Author::new(1);
+    let note = |word: &str| author.verified(10, 1, &[&["t", word]], "");
+    write(&store, &note("cats"), &[]).await;
+    write(&store, &note("dogs"), &[]).await;
+    let origin = Origin::Upstream { stream: "s".into(), url: "wss://a".into() };
+    write_from(&store, &note("received"), &[], false, origin).await;
+
+    for (name, target, owed) in [
+        ("e", note("cats").id.to_string(), 1),
+        ("e", note("received").id.to_string(), 1),
+        ("e", note("dogs").id.to_string(), 0),
+        ("e", note("unknown").id.to_string(), 0),
+        // Only the sender looks up addresses.
+        ("a", format!("30023:{}:article", author.pubkey()), 1),
+    ] {
+        let reaction = Author::new(2).verified(20, 7, &[&[name, &target]], "+");
+        write(&store, &reaction, &[]).await;
+        assert_eq!(store.count_owed(vec![reaction.id]).await.unwrap(), owed, "{name} {target}");
+    }
+    store.close().await;
 }

@@ -103,3 +103,40 @@ async fn a_successor_is_found_only_for_topics_that_lack_it_and_may_have_it() {
     assert_eq!(found.await.unwrap(), [Some(kinds::DELETION), None, None]);
     store.close().await;
 }
+
+#[tokio::test]
+async fn a_private_request_enters_another_private_topic_only_if_that_knows_all_its_targets() {
+    let dir = tempfile::tempdir().unwrap();
+    let private = PrivateTopics::new([(topic("family"), []), (topic("friends"), [])]);
+    let store = open_with_private(&dir, private).await;
+    let author = Author::new(1);
+    let note = |text: &str| author.verified(10, 1, &[], text);
+    let successor = async |event: &VerifiedEvent, name: &str| {
+        let (store, event, name) = (store.clone(), event.clone(), topic(name));
+        let found = tasks::blocking(move || store.successor(&event, &name)).await.unwrap().unwrap();
+        found.map(|event| event.id)
+    };
+
+    write(&store, &note("public"), &["town"]).await;
+    write_as(&store, &note("shared"), &["family", "friends"], true).await;
+    write_as(&store, &note("secret"), &["friends"], true).await;
+
+    for (name, value, may_enter) in [
+        ("e", note("public").id.to_string(), true),
+        ("e", note("shared").id.to_string(), true),
+        ("e", note("secret").id.to_string(), false),
+        ("e", note("unknown").id.to_string(), false),
+        ("a", format!("30023:{}:secret", author.pubkey()), false),
+        ("k", "4".to_owned(), false),
+    ] {
+        let obsolete = note(&value);
+        let tags: &[&[&str]] = &[&["e", &obsolete.id.to_string()], &[name, &value]];
+        let request = author.verified(20, kinds::DELETION, tags, "");
+        write_as(&store, &request, &["friends"], true).await;
+
+        let expected = may_enter.then_some(request.id);
+        assert_eq!(successor(&obsolete, "family").await, expected, "{name} {value}");
+        assert_eq!(successor(&obsolete, "town").await, None, "{name} {value}");
+    }
+    store.close().await;
+}

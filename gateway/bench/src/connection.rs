@@ -329,3 +329,46 @@ impl Socket {
 pub fn shown(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(SHOWN).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// A connection to a relay that has sent this message, and the relay's end of it.
+    async fn connected(message: &str) -> (Socket, WebSocketStream<TcpStream>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("ws://{}", listener.local_addr().unwrap());
+        let target = Target::resolve(&url, false).await.unwrap();
+        let accept = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            tokio_tungstenite::accept_async(stream).await.unwrap()
+        };
+        let (socket, mut relay) = tokio::join!(target.open("search", Use::Single, None), accept);
+
+        relay.send(Message::text(message.to_owned())).await.unwrap();
+        (socket.unwrap(), relay)
+    }
+
+    #[tokio::test]
+    async fn a_refused_query_fails_with_the_reason_and_advice() {
+        let (mut socket, _relay) = connected("[\"CLOSED\",\"q\",\"rate-limited: \x07wait\"]").await;
+
+        let error = socket.ask(r#"["REQ","q",{}]"#.into()).await.unwrap_err();
+        let expected = "the relay rejects a query during search (rate-limited: wait); \
+                        raise the relay's limits for this address";
+        assert_eq!(error.to_string(), format!("{}: {expected}", socket.url));
+    }
+
+    #[tokio::test]
+    async fn the_error_for_a_silent_relay_has_its_last_notice() {
+        let (mut socket, _relay) = connected(r#"["NOTICE","too busy"]"#).await;
+        let start = format!("{}: no response for 60 s during search", socket.url);
+        assert_eq!(socket.silent().to_string(), format!("{start}; is the relay overloaded?"));
+
+        socket.next().await.unwrap();
+        let expected = format!("{start} (its last notice: too busy); is the relay overloaded?");
+        assert_eq!(socket.silent().to_string(), expected);
+    }
+}

@@ -231,6 +231,10 @@ fn count(number: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        fanout::{PacedReport, UnpacedReport},
+        query::ShapeReport,
+    };
 
     #[test]
     fn numbers_have_thousands_separators() {
@@ -270,6 +274,119 @@ mod tests {
             ..Report::default()
         };
         let expected = "ws://127.0.0.1:1\nverify\n  one core  38,000 signatures/s\n  2 cores   70,000 signatures/s\nnote: no search\n";
+        assert_eq!(report.table(), expected);
+    }
+
+    #[test]
+    fn the_table_shows_each_result_in_its_row() {
+        let latency = |p50_ms| Some(Summary { p50_ms, p99_ms: p50_ms * 2.0, max_ms: 99.0 });
+        let used = |cpu_s| Some(Used { cpu_s, private_bytes: 28_500_000 });
+        let publish = PublishReport {
+            connections: 4,
+            in_flight: 64,
+            sent: 100_000,
+            accepted: 99_997,
+            duplicates: 2,
+            rejected: 3,
+            reasons: [("blocked: no".to_owned(), 3)].into(),
+            seconds: 5.0,
+            per_second: 20_000.0,
+            first_per_second: Some(21_000.0),
+            last_per_second: Some(19_000.0),
+            verify_ratio: Some(0.5),
+            ok: latency(1.0),
+            server: used(6.0),
+            server_cpu_s_per_50k: Some(3.0),
+            own_cpu_s: None,
+            data_bytes_before: Some(1_000_000),
+            data_bytes: Some(90_000_000),
+        };
+        let query = QueryReport {
+            connections: 2,
+            requests: 4,
+            events: 10,
+            seconds: 0.5,
+            per_second: 8.0,
+            eose: latency(2.0),
+            shapes: vec![ShapeReport {
+                name: "by id",
+                requests: 4,
+                events: 10,
+                eose: latency(3.0),
+            }],
+            server: None,
+            own_cpu_s: None,
+        };
+        let paced = PacedReport {
+            events_per_second: 200,
+            events: 400,
+            delivered: 1_999,
+            expected: 2_000,
+            delivery: latency(4.0),
+            server: used(0.25),
+        };
+        let unpaced = UnpacedReport {
+            events: 1_000,
+            delivered: 4_000,
+            expected: 5_000,
+            share_delivered: 0.8,
+            deliveries_per_second: 8_000.0,
+            events_per_second: 2_000.0,
+            lost_subscribers: 1,
+            server: used(0.75),
+        };
+        let idle = IdleReport {
+            wanted: 1_000,
+            opened: 900,
+            refusal: None,
+            seconds: 1.5,
+            publish_before: latency(5.0),
+            publish_with: latency(6.0),
+            bytes_per_connection: Some(2_500.0),
+            private_bytes_before: None,
+            private_bytes: None,
+        };
+        let report = Report {
+            url: "ws://127.0.0.1:1".to_owned(),
+            publish: Some(publish),
+            query: Some(query),
+            fanout: Some(FanoutReport { subscribers: 5, paced, unpaced }),
+            idle: Some(idle),
+            ..Report::default()
+        };
+
+        let expected = "\
+ws://127.0.0.1:1
+publish, 4 connections × 64 in flight
+  events                    100,000 in 5.00 s
+  rate                      20,000 events/s, 0.50 of verify
+  first and last 50,000     21,000 and 19,000 events/s
+  until OK                  p50 1.00 ms, p99 2.00 ms
+  duplicates                2
+  rejected                  3
+                            3 × blocked: no
+  server                    6.00 CPU s, 28.5 MB private memory
+  server per 50,000 events  3.00 CPU s
+  data directory            90.0 MB, 1.0 MB before
+query, 2 connections
+  rate                      8 REQ/s
+  until EOSE                p50 2.00 ms, p99 4.00 ms
+  by id                     p50 3.00 ms, p99 6.00 ms, 2.5 events each
+fanout, 5 subscribers × 200 events/s
+  delivered                 1,999 of 2,000
+  until delivered           p50 4.00 ms, p99 8.00 ms
+  server                    0.25 CPU s, 28.5 MB private memory
+fanout, 5 subscribers, at full speed
+  delivered                 4,000 of 5,000
+  rate                      8,000 deliveries/s
+  subscribers lost          1
+  server                    0.75 CPU s, 28.5 MB private memory
+idle, 1,000 connections
+  opened                    900 in 1.50 s
+  publish before            p50 5.00 ms, p99 10.00 ms
+  publish with them         p50 6.00 ms, p99 12.00 ms
+  memory each               2.5 kB
+";
         assert_eq!(report.table(), expected);
     }
 }

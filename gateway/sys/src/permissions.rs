@@ -396,6 +396,25 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
+    fn the_advice_names_what_another_user_owns_and_the_command_that_fixes_it() {
+        let (_place, data) = place();
+        assert_eq!(advice_on_owner(&data), None);
+
+        let group = rustix::process::getegid().as_raw();
+        for foreign in [data.join("plugins"), data.clone()] {
+            std::os::unix::fs::chown(&foreign, Some(4321), None).unwrap();
+            let advice = advice_on_owner(&data).unwrap();
+            let expected = format!(
+                "{} belongs to the user 4321; run as root: chown -R 0:{group} {} (",
+                foreign.display(),
+                data.display()
+            );
+            assert!(advice.starts_with(&expected), "{advice}");
+        }
+    }
+
+    #[test]
     fn paths_are_quoted_for_the_shell() {
         assert_eq!(quoted(Path::new("/home/me/.local/data-1")), "/home/me/.local/data-1");
         assert_eq!(quoted(Path::new("/my data/it's")), r"'/my data/it'\''s'");

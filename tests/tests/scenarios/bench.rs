@@ -2,7 +2,8 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use nostr_gateway_tests::{Child, GatewayBuilder, RawClient, free_port, poll_until};
+use nostr_gateway_tests::{Child, GatewayBuilder, RawClient, events, free_port, poll_until};
+use nostr_sdk::Keys;
 use serde_json::Value;
 
 use crate::{GATEWAY, common::measure::measure};
@@ -186,6 +187,39 @@ async fn bench_stops_on_sigint() {
     child.signal("INT");
     assert_eq!(child.exit(DEADLINE).await.code(), Some(130));
     assert_eq!(fs::read_dir(cache.path()).unwrap().count(), 0, "unfinished files are left");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs script"]
+async fn a_terminal_shows_progress_in_steps_in_bytes_and_without_a_total() {
+    let builder = GatewayBuilder::new(GATEWAY, "terminal");
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("events.jsonl");
+    let line = events::json(&events::note(&Keys::generate(), "hello")) + "\n";
+    fs::write(&file, &line).unwrap();
+    let piped = builder.command(&["import", file.to_str().unwrap()]).await;
+    assert_eq!(piped.code, Some(0), "{piped:?}");
+    assert!(!piped.stderr.contains("importing ["), "{piped:?}");
+
+    let assert_shows = async |arguments: &str, parts: &[&str]| {
+        let command = format!("exec '{}' {arguments}", GATEWAY.as_str());
+        let mut terminal = Command::new("script");
+        terminal.args(["--quiet", "--return", "--command", &command, "/dev/null"]);
+        terminal.current_dir(folder.path()).env("TERM", "xterm");
+        terminal.env("NOSTR_GATEWAY_CONFIG", builder.config_file());
+        terminal.env("NOSTR_GATEWAY_DATA_DIR", builder.data_dir());
+        let mut child = Child::spawn("terminal", terminal);
+        assert_eq!(child.exit(DEADLINE).await.code(), Some(0));
+
+        let shown = child.stdout().join("\n");
+        assert!(parts.iter().all(|part| shown.contains(part)), "{parts:?} in {shown:?}");
+    };
+
+    let steps = ["signing 20 events [", "] 0/20 (", "/s, ", "verifying 0 ("];
+    assert_shows("bench --only=verify --events=20 --authors=5 --cache=.", &steps).await;
+    let bytes = format!("] {0} B/{0} B (", line.len());
+    assert_shows("import events.jsonl --dry-run", &["reading [", &bytes]).await;
+    assert_shows(r#"delete '{"kinds":[1]}' --dry-run"#, &[" counting"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,6 +6,7 @@ use nostr_gateway_pipeline::{ExternalAnswer, PolicyStep};
 use nostr_gateway_protocol::Reason;
 
 use super::*;
+use crate::chain::verdict::Verdict;
 
 /// A shell script that answers every event with this.
 fn script(answer: &str) -> String {
@@ -139,4 +140,29 @@ fn a_program_that_is_not_granted_is_not_started() {
     living.grant("[a]\ngrant = [\"program\"]");
     assert_eq!(living.state("a"), PluginState::Ready { failures: 0 });
     assert!(started.exists());
+}
+
+#[test]
+fn a_stored_event_gets_the_verdict_of_a_program_or_the_cause_of_its_failure() {
+    let plugins = Plugins::new().program("a", &script(REJECT), "order = 1").program(
+        "b",
+        &script(r#""action":"perhaps""#),
+        "order = 2",
+    );
+    let chain = plugins.load().chain;
+    let (version, origin) = (chain.generation(), client());
+    let context =
+        Context { direction: Direction::In, origin: &origin, topics: &[], received_at: 1 };
+    let evaluate = |at: usize| {
+        let entry = &version.entries[at];
+        let verdict = entry.program().unwrap().evaluate(&entry.health, &event(1, "x"), &context);
+        verdict.map_err(|error| error.to_string())
+    };
+
+    assert_eq!(evaluate(0), Ok(Verdict::Reject(Reason::blocked("the program says no"))));
+    let cause = evaluate(1).unwrap_err();
+    assert!(cause.contains("it answered with an unknown action"), "{cause}");
+
+    chain.end();
+    assert_eq!(evaluate(0).unwrap_err(), "the program gave no verdict");
 }

@@ -173,6 +173,14 @@ fn a_plugin_queries_the_store() {
     }
 }
 
+/// `plugin install` starts a plugin like this, and a failed query could fail its `init`.
+#[test]
+fn without_a_gateway_a_plugin_finds_an_empty_store() {
+    let mut plugins = Plugins::new().store_fixture("a", "limits.time_ms = 5000\n").load();
+    assert_eq!(plugins.answer(&format!("seen {AUTHOR}")), "blocked: Ok(None)");
+    assert_eq!(plugins.answer(&format!("event {}", "11".repeat(32))), "blocked: Ok(None)");
+}
+
 #[test]
 fn queries_of_a_call_are_limited() {
     let mut plugins = with(FAST);

@@ -178,3 +178,32 @@ fn explain_request(error: &HttpsRequestError) -> String {
         "the ACME server is unreachable".to_owned()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_failed_order_is_explained_with_the_detail_from_the_server() {
+        let advice = "the ACME server must reach tls.listen at port 443 of the name in relay.url";
+        let auth = json!({
+            "status": "invalid",
+            "identifier": {"type": "dns", "value": "relay.example"},
+            "challenges": [{"type": "http-01"}, {"type": "tls-alpn-01", "error": {"detail": "refused"}}],
+        });
+        let error = OrderError::BadAuth(from_value(auth).unwrap());
+        assert_eq!(explain(error), format!("{advice} (refused)"));
+
+        let mut order = json!({"status": "invalid", "authorizations": [], "finalize": ""});
+        assert_eq!(explain(OrderError::BadOrder(from_value(order.clone()).unwrap())), advice);
+        order["error"] = json!({"detail": "timeout"});
+        let error = OrderError::BadOrder(from_value(order).unwrap());
+        assert_eq!(explain(error), format!("{advice} (timeout)"));
+
+        // The port is not the cause of other errors.
+        let other = explain(OrderError::Acme(AcmeError::NoTlsAlpn01Challenge));
+        assert_eq!(other, "acme error: no tls-alpn-01 challenge found");
+    }
+}

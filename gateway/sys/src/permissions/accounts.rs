@@ -185,4 +185,11 @@ mod tests {
         accounts.known.get_mut().unwrap().is_partial = true;
         assert!(accounts.trusts(UNMAPPED) && !accounts.is_shared(UNMAPPED, 1000));
     }
+
+    #[test]
+    fn login_names_come_from_the_files_of_this_system() {
+        let accounts = Accounts::new(1000);
+        assert_eq!(accounts.login(0), "root");
+        assert_eq!(accounts.login(987_654_321), "987654321");
+    }
 }

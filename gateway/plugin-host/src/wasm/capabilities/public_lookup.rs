@@ -129,3 +129,107 @@ impl Lookup for PublicLookup {
         Ok(newest.into_iter().flat_map(|(event, _)| event.tags).take(max).collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use nostr_gateway_protocol::test_events::Author;
+
+    use super::*;
+
+    /// A store that finds private events, too. Its other answers would include them, so they must not be used.
+    struct Events(Vec<(Event, Placement)>);
+
+    impl Lookup for Events {
+        fn find_events(
+            &self,
+            filter: &Filter,
+            _: Option<&TopicName>,
+            _: Role,
+            max: usize,
+            _: &mut LookupBudget,
+        ) -> Result<Vec<(Event, Placement)>, LookupError> {
+            let found = self.0.iter().filter(|(event, _)| filter.matches(event));
+            Ok(found.take(max).cloned().collect())
+        }
+
+        fn author(
+            &self,
+            _: &PublicKey,
+            _: u32,
+            _: &mut LookupBudget,
+        ) -> Result<AuthorStats, LookupError> {
+            unreachable!()
+        }
+
+        fn count_matching(
+            &self,
+            _: &[PublicKey],
+            _: &[u16],
+            _: u64,
+            _: u32,
+            _: &mut LookupBudget,
+        ) -> Result<u32, LookupError> {
+            unreachable!()
+        }
+
+        fn follows(
+            &self,
+            _: &PublicKey,
+            _: usize,
+            _: &mut LookupBudget,
+        ) -> Result<Vec<PublicKey>, LookupError> {
+            unreachable!()
+        }
+
+        fn is_followed(
+            &self,
+            _: &PublicKey,
+            _: &PublicKey,
+            _: &mut LookupBudget,
+        ) -> Result<bool, LookupError> {
+            unreachable!()
+        }
+
+        fn newest_tags(
+            &self,
+            _: &PublicKey,
+            _: u16,
+            _: usize,
+            _: &mut LookupBudget,
+        ) -> Result<Vec<Vec<String>>, LookupError> {
+            unreachable!()
+        }
+    }
+
+    #[test]
+    fn follows_and_tags_come_only_from_public_lists() {
+        let [public, private, first, second] = [1, 2, 3, 4].map(|n| Author::new(n).pubkey());
+        let (one, two) = (first.to_string(), second.to_string());
+        let tags: &[&[&str]] = &[&["p", &one], &["p", "invalid"], &["p", &one], &["p", &two]];
+        let list = |author, audience| {
+            (
+                Author::new(author).sign(1, FOLLOW_LIST, tags, ""),
+                Placement::new(audience, Vec::new()),
+            )
+        };
+        let events = Events(vec![list(1, Audience::Public), list(2, Audience::Private)]);
+        let lookup = PublicLookup(Arc::new(events));
+        let cost = &mut LookupBudget::new(u64::MAX, Instant::now());
+
+        assert_eq!(lookup.follows(&public, 9, cost).unwrap(), [first, second]);
+        assert_eq!(lookup.follows(&public, 1, cost).unwrap(), [first]);
+        assert!(lookup.is_followed(&public, &second, cost).unwrap());
+        assert!(!lookup.is_followed(&public, &private, cost).unwrap());
+        assert_eq!(
+            lookup.newest_tags(&public, FOLLOW_LIST, 2, cost).unwrap(),
+            [["p", one.as_str()], ["p", "invalid"]]
+        );
+        assert!(lookup.newest_tags(&public, PROFILE, 9, cost).unwrap().is_empty());
+
+        assert!(lookup.follows(&private, 9, cost).unwrap().is_empty());
+        assert!(!lookup.is_followed(&private, &second, cost).unwrap());
+        assert!(lookup.newest_tags(&private, FOLLOW_LIST, 9, cost).unwrap().is_empty());
+    }
+}

@@ -117,6 +117,31 @@ fn a_relay_that_stores_nothing_does_not_count() {
 }
 
 #[test]
+fn the_mail_of_a_member_is_known_only_after_reading_and_while_the_relays_of_both_work() {
+    let knows_mail = |world: &mut World| {
+        let (member, now) = (world.id(1), world.now);
+        world.gateways[0].mailbox(now).knows_mail_of(member, now)
+    };
+    for down in [None, Some(0), Some(1)] {
+        let mut world = World::without_mailboxes(5, 2);
+        world.turn_on(0, &RELAYS[..1]);
+        world.turn_on(1, &RELAYS[1..2]);
+        world.meet(0, 1);
+        world.stop(0);
+        world.stop(1);
+        if let Some(relay) = down {
+            world.relay(relay).mood = Mood::Down;
+        }
+
+        world.write(0, "hello");
+        world.start(0);
+        assert!(!knows_mail(&mut world), "nothing is read yet");
+        world.settle(0);
+        assert_eq!(knows_mail(&mut world), down.is_none(), "{down:?}");
+    }
+}
+
+#[test]
 fn a_relay_that_drops_one_slot_for_another_does_not_count() {
     let mut world = World::new(5, 2);
     world.relay(0).mood = Mood::Cramped;

@@ -301,3 +301,29 @@ async fn an_export_can_be_imported_into_another_gateway() {
     assert_eq!(b.client().await.subscribe(json!({})).await, json!([event]));
     tokio::join!(a.stop(), b.stop());
 }
+
+#[tokio::test]
+async fn completions_and_manual_pages_need_no_gateway() {
+    let dir = TempDir::new().unwrap();
+    let run = async |arguments: [&str; 2]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_nostr-gateway"));
+        command.env_clear().env("HOME", dir.path()).current_dir(dir.path()).kill_on_drop(true);
+        let output = timeout(TIMEOUT, command.args(arguments).output()).await.unwrap().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code(), text)
+    };
+
+    for (shell, registration) in [("bash", "complete -F"), ("fish", "complete -c nostr-gateway")] {
+        let (code, script) = run(["completions", shell]).await;
+        assert_eq!(code, Some(0), "{script}");
+        assert!(script.contains(registration) && script.contains("data-dir"), "{shell}");
+    }
+
+    let written = run(["man-pages", "man"]).await;
+    let count = fs::read_dir(dir.path().join("man")).unwrap().count();
+    assert_eq!(written, (Some(0), format!("wrote {count} pages to man\n")));
+
+    // This page is a file, so it cannot be the folder.
+    let (code, why) = run(["man-pages", "man/nostr-gateway.1"]).await;
+    assert!(code == Some(1) && why.contains("cannot write to man/nostr-gateway.1"), "{why}");
+}

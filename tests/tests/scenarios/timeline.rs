@@ -1,10 +1,12 @@
 //! Tests what the timeline says to its owner, and how it works together with the outbox.
 
+use std::{fs, process::Command};
+
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, RawClient, ScriptedRelay,
+    Child, Gateway, GatewayBuilder, RawClient, ScriptedRelay,
     events::{event, now},
     poll_until,
-    scripted::Script,
+    scripted::{OnReq, Script},
 };
 use nostr_sdk::{Event, Keys, ToBech32};
 use serde_json::{Value, json};
@@ -144,7 +146,7 @@ async fn a_corrected_relay_of_the_timeline_is_also_corrected_for_the_outbox() {
     let outbox_relays_after = async |flags: &[&str]| {
         let command = [&["timeline", "on", &key], flags].concat();
         gateway.command_after_edit(&command).await.assert_success();
-        let text = std::fs::read_to_string(gateway.config_file()).unwrap();
+        let text = fs::read_to_string(gateway.config_file()).unwrap();
         let config: toml_edit::DocumentMut = text.parse().unwrap();
         let urls = config["outbox"]["discover"].as_array().unwrap().iter();
         Vec::from_iter(urls.map(|url| url.as_str().unwrap().trim_end_matches('/').to_owned()))
@@ -155,4 +157,36 @@ async fn a_corrected_relay_of_the_timeline_is_also_corrected_for_the_outbox() {
     // An outbox that the operator has configured differently is left alone.
     gateway.command_after_edit(&["config", "set", "outbox.discover", "[]"]).await.assert_success();
     assert!(outbox_relays_after(&["--relay", &wrong.url()]).await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs script"]
+async fn in_a_terminal_it_shows_progress_until_the_fetching_ends() {
+    let scene = Scene::new().await;
+    scene.own.change(|script| script.req = OnReq::Silence);
+    let line = format!(
+        "exec '{}' --config '{}' --data-dir '{}' timeline on {} --relay {} --allow-private-relays",
+        GATEWAY.as_str(),
+        scene.gateway.config_file().display(),
+        scene.gateway.data_dir().display(),
+        scene.owner.public_key().to_hex(),
+        scene.own.url(),
+    );
+
+    // The bar ends no line, so it is read from the recording.
+    let recording = scene.gateway.config_file().with_file_name("recording");
+    let mut terminal = Command::new("script");
+    terminal.args(["--quiet", "--return", "--flush", "--command", &line]).arg(&recording);
+    terminal.env_clear().env("PATH", "/usr/bin:/bin").env("TERM", "xterm");
+    let mut command = Child::spawn("timeline on", terminal);
+    poll_until("the bar appears", SOON, async || {
+        let shown = fs::read(&recording).ok()?;
+        String::from_utf8_lossy(&shown).contains("fetching events from relays").then_some(())
+    })
+    .await;
+    assert!(command.is_running(), "{:?}", command.stdout());
+
+    scene.gateway.command_after_edit(&["timeline", "off"]).await.assert_success();
+    command.stdout_line(SOON, |line| line.contains("the timeline is off")).await;
+    assert!(command.exit(SOON).await.success());
 }

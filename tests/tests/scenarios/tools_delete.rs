@@ -1,10 +1,15 @@
 //! Tests `scan` and `delete`, with and without a running gateway.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, events, poll_until};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::UnixListener,
+    sync::mpsc,
+};
 
 use crate::{
     GATEWAY,
@@ -90,7 +95,7 @@ async fn scan_results_are_equal_online_and_offline() {
     builder.command(&["scan", "{\"kinds\":"]).await.assert_fails(2, &["the filter"]);
     // The search index is rebuilt, and the command waits for it.
     for name in ["search.db", "search.db-wal", "search.db-shm"] {
-        let _ = std::fs::remove_file(builder.data_dir().join(name));
+        let _ = fs::remove_file(builder.data_dir().join(name));
     }
     let answer = builder.command(&["scan", r#"{"search":"number 7"}"#]).await;
     answer.assert_success();
@@ -206,4 +211,63 @@ async fn deleted_events_do_not_return_from_neighbors_or_relays() {
         assert_eq!(held().await, expected, "round {round}");
     }
     assert_eq!(on_b.count(&[json!({})]).await, 22, "the neighbor must keep its events");
+}
+
+/// Answers like a gateway of 0.4.0 with three matching events, and passes on the requests that it knows.
+async fn serve_older_gateway(listener: UnixListener, requests: mpsc::UnboundedSender<Value>) {
+    loop {
+        let mut socket = BufReader::new(listener.accept().await.unwrap().0);
+        let (mut line, mut length) = (String::new(), 0);
+        while socket.read_line(&mut line).await.unwrap() > "\r\n".len() {
+            if let Some(value) = line.strip_prefix("content-length:") {
+                length = value.trim().parse().unwrap();
+            }
+            line.clear();
+        }
+        // A command first connects only to see whether a gateway runs.
+        if length == 0 {
+            continue;
+        }
+
+        let mut body = vec![0; length];
+        socket.read_exact(&mut body).await.unwrap();
+        let request: Value = serde_json::from_slice(&body).unwrap();
+        let (status, reply) = match request["command"].as_str().unwrap() {
+            "scan" => (200, json!({ "count": 3 })),
+            "delete" => (200, json!({ "deleted": 3 })),
+            name => {
+                (400, json!({ "cause": "wrong", "error": format!("there is no command {name:?}") }))
+            }
+        };
+        if status == 200 {
+            requests.send(request).unwrap();
+        }
+
+        let reply = reply.to_string();
+        let response =
+            format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n{reply}", reply.len());
+        socket.write_all(response.as_bytes()).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_gateway_counts_with_a_scan_and_does_not_delete_by_age_alone() {
+    let builder = GatewayBuilder::new(GATEWAY, "A");
+    fs::create_dir_all(builder.data_dir()).unwrap();
+    let listener = UnixListener::bind(builder.data_dir().join("control.sock")).unwrap();
+    let (sender, mut requests) = mpsc::unbounded_channel();
+    tokio::spawn(serve_older_gateway(listener, sender));
+
+    let by_age = builder.command(&["delete", "--older-than", "30d", "--yes"]).await;
+    by_age.assert_fails(1, &["older version", "profiles and lists", "restart it"]);
+    assert!(requests.is_empty());
+
+    let by_kind = builder.command(&["delete", r#"{"kinds":[7]}"#, "--yes", "--json"]).await;
+    assert_eq!(by_kind.json(), json!({ "matches": 3, "deleted": 3 }));
+    let [scan, delete] = [(); 2].map(|()| requests.try_recv().unwrap());
+    assert_eq!(
+        json!([scan["command"], scan["count"], scan["waiting"]]),
+        json!(["scan", true, true])
+    );
+    assert_eq!(json!([delete["command"], delete["filter"]]), json!(["delete", scan["filter"]]));
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use nostr_gateway_tests::{GatewayBuilder, events, http};
 use nostr_sdk::Keys;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     GATEWAY,
@@ -53,6 +53,43 @@ async fn a_damaged_database_is_reported_exported_and_repaired() {
     assert_eq!(ids(&gateway.command(&["export"]).await.stdout).len(), 50);
     gateway.command(&backup).await.assert_success();
     assert_eq!(http::get(&gateway.admin, "/health").await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_with_damaged_marks_keeps_public_events_back_and_skips_private_ones() {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
+    let author = Keys::generate();
+    for topic in ["town", "den"] {
+        let notes = ["intact", "damaged"].map(|it| events::note(&author, &format!("{it} {topic}")));
+        let (_dir, path) = file(&lines(&notes));
+        gateway.command(&["import", &path, "--topic", topic]).await.assert_success();
+        gateway.command(&["hide", &notes[1].id.to_hex()]).await.assert_success();
+    }
+
+    // Text that is not UTF-8 counts as damage. The event log stays readable.
+    let database = rusqlite::Connection::open(gateway.data_dir().join("gateway.db")).unwrap();
+    assert_eq!(database.execute("UPDATE hidden SET plugin = CAST(x'ff' AS TEXT)", []).unwrap(), 2);
+    drop(database);
+
+    let exported = gateway.command(&["export"]).await;
+    assert_eq!(exported.code, Some(1), "{exported:?}");
+    assert!(exported.stderr.contains("skipped up to 1 event"), "{exported:?}");
+
+    let marks = exported.stdout.lines().map(|line| {
+        let event: Value = serde_json::from_str(line).unwrap();
+        let names = [r#"gateway_topics=["town"]"#, "gateway_kept_back=[{}]", "private"];
+        let found = Vec::from_iter(names.into_iter().filter(|name| event.get(*name).is_some()));
+        format!("{}: {}", event["content"].as_str().unwrap(), found.join(" "))
+    });
+    let mut marks = Vec::from_iter(marks);
+    marks.sort();
+    let expected = [
+        r#"damaged town: gateway_topics=["town"] gateway_kept_back=[{}]"#,
+        "intact den: private",
+        r#"intact town: gateway_topics=["town"]"#,
+    ];
+    assert_eq!(marks, expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]

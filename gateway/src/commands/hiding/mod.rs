@@ -272,3 +272,43 @@ impl Command for Hidden {
         list.next.map(|next| format!("{shown} of {total} events; continue with --before {next}"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{clock::unix_now, protocol::test_events::Author};
+
+    #[test]
+    fn the_list_has_a_row_for_each_decision() {
+        let command = Hidden { topic: None, plugin: None, limit: None, before: None };
+        let text = |events| command.text(&HiddenList { total: 1, next: None, events });
+        assert_eq!(text(Vec::new()), "no hidden events\n");
+
+        let event = Author::new(1).verified(1_000, 1, &[], "spam");
+        let moderator = Author::new(2).verified(1_000, 1_984, &[], "").pubkey;
+        let (id, pubkey, at) = (event.id, event.pubkey, unix_now() - 90_000);
+        let hidden = vec![
+            Decision { topic: None, plugin: None, by: None, reason: "rude".to_owned(), at },
+            Decision {
+                topic: Some(TopicName::new("town").unwrap()),
+                plugin: Some("reported".to_owned()),
+                by: Some(moderator),
+                reason: "two\nlines".to_owned(),
+                at,
+            },
+        ];
+        let listed =
+            Listed { id, pubkey, kind: 1, created_at: 1_000, content: String::new(), hidden };
+
+        let printed = text(vec![listed]);
+        let rows = printed.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" "));
+        assert_eq!(
+            Vec::from_iter(rows),
+            [
+                "EVENT HIDDEN TOPIC PLUGIN BY REASON".to_owned(),
+                format!("{id} 1 d 1 h ago (all) (operator) - rude"),
+                format!(r"{id} 1 d 1 h ago town reported {} two\nlines", moderator.npub()),
+            ]
+        );
+    }
+}

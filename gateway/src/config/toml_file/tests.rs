@@ -102,3 +102,24 @@ fn links_and_permissions_stay_and_protected_files_are_not_replaced() {
     assert!(draft(4).save().unwrap_err().to_string().contains("read-only"));
     assert_eq!(fs::read_to_string(&real).unwrap(), "# by an editor\n");
 }
+
+#[test]
+fn a_file_that_is_not_toml_is_refused_with_its_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("a.toml");
+    let refusal = |content: &str| {
+        fs::write(&path, content).unwrap();
+        let Err(EditError::Invalid(why)) = TomlFile::open(&path) else {
+            panic!("{content:?} was not refused as invalid")
+        };
+        why
+    };
+
+    let why = refusal("a = 1\nb = = 2\n");
+    assert!(why.starts_with(&format!("{}:2: not TOML: ", path.display())), "{why}");
+    assert!(!why.contains("invisible"), "{why}");
+
+    let why = refusal("a = 1\n\nb\u{a0}= 2\n");
+    assert!(why.starts_with(&format!("{}:3: not TOML: ", path.display())), "{why}");
+    assert!(why.ends_with("column 2 has the invisible character U+00A0: remove it"), "{why}");
+}

@@ -64,3 +64,23 @@ async fn secrets_from_a_keyring_move_to_a_machine_without_one() {
         assert!(home.run("topic export-admin den").await.contains(admin_key.stdout.trim()));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_leaves_out_the_choice_of_a_keyring_that_is_missing() {
+    let (home, with_file) = (Home::create(), GatewayBuilder::new(GATEWAY, "A"));
+    let old = with_file.clone().start().await;
+    let endpoint = old.endpoint.clone();
+
+    // Only a start acts on this setting, so the old gateway needs no keyring either.
+    let with_keyring = with_file.set("secrets", "store", "'keyring'");
+    with_keyring.command(&["backup", &home.path("backup"), "--with-key"]).await.assert_success();
+    destroy(old).await;
+
+    let restored = home.run("restore backup").await;
+    assert!(restored.contains("secrets.store is left out"), "{restored}");
+    assert_eq!(home.setting("secrets", "store").await, "auto");
+
+    let new = home.start_restored().await;
+    assert_eq!(banner(&new, "endpoint"), endpoint);
+    assert_eq!(home.status().await["secrets"], "file");
+}

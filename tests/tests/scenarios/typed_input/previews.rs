@@ -475,3 +475,29 @@ async fn a_new_stream_counts_the_deletions_that_it_sends() {
     let has_sent_all = async || (gateway.stream("news").await["sent"] == 4).then_some(());
     poll_until("the stream sends as many", TIMEOUT, has_sent_all).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_preview_of_a_lower_budget_estimates_the_evicted_events() {
+    let (gateway, author) = (builder().start().await, Keys::generate());
+    let mut page = RawClient::connect_from_page(&gateway.url(), "https://client.example").await;
+    for n in 0..10 {
+        page.publish_accepted(&events::note(&author, &format!("note {n}"))).await;
+    }
+    let preview = async |setting: &str| {
+        stdout(&gateway, &format!("config set budget.{setting} --dry-run")).await
+    };
+
+    let text = preview("clients_bytes 1").await;
+    let all = "evicts about 10 of 10 events from web pages and caches, which now take ";
+    let size = text.split_once(all).and_then(|(_, rest)| rest.split_once(" kB"));
+    let kilobytes: f64 = size.unwrap_or_else(|| panic!("{text}")).0.parse().unwrap();
+
+    // Three and a half events are beyond this limit.
+    let text = preview(&format!("clients_bytes {:.0}", kilobytes * 650.0)).await;
+    assert!(text.contains("evicts about 4 of 10 events"), "{text}");
+
+    for harmless in ["clients_bytes 1MB", "clients_bytes 0", "strangers_bytes 1"] {
+        let text = preview(harmless).await;
+        assert!(!text.contains("evicts about"), "{harmless}: {text}");
+    }
+}

@@ -8,6 +8,8 @@ mod quota;
 mod reconciling;
 mod strangers;
 
+use std::collections::BTreeSet;
+
 use futures_util::{FutureExt, future::BoxFuture};
 use iroh::{Endpoint, SecretKey, address_lookup::memory::MemoryLookup};
 use nostr_gateway_pipeline::{
@@ -17,7 +19,7 @@ use nostr_gateway_pipeline::{
     Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, SecretStore, Seq, Span,
     StartIngest, StoreError, Target, TopicIds, TopicStore, Viewer, Visit, VisitHandler,
     VisitPolicy, Withheld, Write, WriteOutcome, refetch::retry::Discard,
-    traits::neighbor_queries::QueryStore,
+    traits::{neighbor_queries::QueryStore, store::context::ByReference},
 };
 use nostr_gateway_protocol::{
     Event, EventId, Filter, VerifiedEvent,
@@ -27,6 +29,7 @@ use nostr_gateway_protocol::{
     kinds::TopicPart,
     limits::Limits,
     private::mailbox::LoggedEvent,
+    references::Reference,
 };
 use parking_lot::{Mutex, MutexGuard};
 use secp256k1::{Keypair, schnorr};
@@ -223,6 +226,36 @@ impl EventReader for MemoryLog {
     ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
         let missing = ids.into_iter().filter(|id| !self.has(id, &topic)).collect();
         async { Ok(missing) }.boxed()
+    }
+
+    fn referenced(&self, _: BTreeSet<Reference>) -> BoxFuture<'_, Result<ByReference, StoreError>> {
+        async { Ok(ByReference::default()) }.boxed()
+    }
+
+    fn answers(&self, _: BTreeSet<Reference>) -> BoxFuture<'_, Result<ByReference, StoreError>> {
+        async { Ok(ByReference::default()) }.boxed()
+    }
+
+    fn operator_deleted_ids(
+        &self,
+        _: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
+        unreachable!("only streams ask for these")
+    }
+
+    fn origins(
+        &self,
+        _: Vec<EventId>,
+    ) -> BoxFuture<'_, Result<std::collections::HashMap<EventId, Arc<str>>, StoreError>> {
+        unreachable!("only streams and clients ask for these")
+    }
+
+    fn withholds_personal(
+        &self,
+        _: Vec<Filter>,
+        _: Arc<Viewer>,
+    ) -> BoxFuture<'_, Result<bool, StoreError>> {
+        unreachable!("topics have no clients")
     }
 
     fn restricted(

@@ -109,6 +109,7 @@ impl<T: EventReader> EventReader for Instantaneous<T> {
         operator_deleted_ids(ids: Vec<EventId>) -> Vec<EventId>;
         origins(ids: Vec<EventId>) -> HashMap<EventId, Arc<str>>;
         restricted(ids: Vec<EventId>) -> HashMap<EventId, Placement>;
+        withholds_personal(filters: Vec<Filter>, viewer: Arc<Viewer>) -> bool;
         stored_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         topic_ids(topic: TopicName, part: TopicPart, span: Span, max: usize) -> TopicIds;
         topic_log(topic: TopicName, max: usize) -> Vec<nostr_gateway_protocol::private::mailbox::LoggedEvent>;

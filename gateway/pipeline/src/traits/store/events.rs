@@ -376,19 +376,13 @@ pub trait EventReader: Send + Sync + 'static {
     fn referenced(
         &self,
         names: BTreeSet<Reference>,
-    ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
-        drop(names);
-        Box::pin(async { Ok(ByReference::default()) })
-    }
+    ) -> BoxFuture<'_, Result<ByReference, StoreError>>;
 
     /// The newest stored answers to these events, whatever their audience. It may include notes that only mention them.
     fn answers(
         &self,
         targets: BTreeSet<Reference>,
-    ) -> BoxFuture<'_, Result<ByReference, StoreError>> {
-        drop(targets);
-        Box::pin(async { Ok(ByReference::default()) })
-    }
+    ) -> BoxFuture<'_, Result<ByReference, StoreError>>;
 
     /// The given ids that are not in the topic.
     fn missing(
@@ -401,19 +395,13 @@ pub trait EventReader: Send + Sync + 'static {
     fn operator_deleted_ids(
         &self,
         ids: Vec<EventId>,
-    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>> {
-        drop(ids);
-        Box::pin(async { Ok(Vec::new()) })
-    }
+    ) -> BoxFuture<'_, Result<Vec<EventId>, StoreError>>;
 
     /// The origin in the first log entry of each given event that is stored; see [`LogEntry::origin`].
     fn origins(
         &self,
         ids: Vec<EventId>,
-    ) -> BoxFuture<'_, Result<HashMap<EventId, Arc<str>>, StoreError>> {
-        drop(ids);
-        Box::pin(async { Ok(HashMap::new()) })
-    }
+    ) -> BoxFuture<'_, Result<HashMap<EventId, Arc<str>>, StoreError>>;
 
     /// The placement of each given event that is not public. One that was removed counts as isolated.
     fn restricted(
@@ -427,10 +415,7 @@ pub trait EventReader: Send + Sync + 'static {
         &self,
         filters: Vec<Filter>,
         viewer: Arc<Viewer>,
-    ) -> BoxFuture<'_, Result<bool, StoreError>> {
-        drop((filters, viewer));
-        Box::pin(async { Ok(false) })
-    }
+    ) -> BoxFuture<'_, Result<bool, StoreError>>;
 
     /// `created_at` and id of all events in this part of the topic and this time span, stored or not wanted.
     /// If there are more than `max`, only the newest, cut at a whole second.

@@ -18,7 +18,8 @@ use nostr_gateway_pipeline::{
     Placement, Policy, PolicyWorker, Presence, PrivateTopics, Reach, Related, Removal, Routes,
     Routing, SavedPeer, SavedPrivateTopic, SavedTopic, Scan, Scope, SecretStore, Seq, Span,
     StartIngest, StoreError, Target, TopicIds, TopicStore, Viewer, Visit, VisitHandler,
-    VisitPolicy, Withheld, Write, WriteOutcome, refetch::retry::Discard,
+    VisitPolicy, Withheld, Write, WriteOutcome,
+    refetch::retry::Discard,
     traits::{neighbor_queries::QueryStore, store::context::ByReference},
 };
 use nostr_gateway_protocol::{

@@ -28,6 +28,8 @@ use crate::{
         last_event::LastEvents,
         outage::Failing,
         queue::WriteQueue,
+        wal_batch::WalBatcher,
+        wal_file,
         wal_sync::{DurableSeq, WalSync},
     },
 };
@@ -79,6 +81,8 @@ impl Store {
             tasks::blocking(move || connections::open(&path))
         };
         let (write, read) = connections.await.map_err(|e| OpenError::system(&path, &e))??;
+
+        // What is kept in memory is loaded before the first write.
         let memory = Arc::new(MemoryIndex::default());
         let loaded = {
             let (tail, damage) = (memory.tags.clone(), memory.damage.clone());
@@ -86,12 +90,14 @@ impl Store {
         };
         let (tags, write) = loaded.await.map_err(|e| OpenError::system(&path, &e))?;
         let tags = tags.map_err(|e| OpenError::sqlite(&path, &e))?;
+
         let instance = if config.search {
             Some(search::switch_on(&write))
         } else {
             search::switch_off(&write, data_dir).err().map(Err)
         };
         let instance = instance.transpose().map_err(|e| OpenError::sqlite(&path, &e))?;
+
         let head = open::head(&read[0]).map_err(|e| OpenError::sqlite(&path, &e))?;
         // `open::migrate` has flushed what a killed gateway left in the log.
         on_disk.set_newest(head);
@@ -106,9 +112,13 @@ impl Store {
             replicas::topics(&read[0]).map_err(|e| OpenError::sqlite(&path, &e))?;
         memory.replica_topics.write().extend(replica_topics.into_iter().map(|(_, name)| name));
         let rebuilding = memory.begin_rebuild(stored_at_start);
+
         let failing = Arc::new(Failing::default());
         let disk = disk(&sqlite::log_of(&write), durability, on_disk.clone());
         let disk = disk.map_err(|e| OpenError::system(&path, &e))?;
+        let commit = wal_file::wrap(&write, &on_disk).map_err(|e| OpenError::sqlite(&path, &e))?;
+        let frames = WalBatcher::new(if config.batch_log_writes { commit } else { Arc::default() });
+
         let (queue, commands) = crossbeam_channel::bounded(WRITE_QUEUE);
         let thread = {
             let shared = write::writer::Shared {
@@ -116,13 +126,13 @@ impl Store {
                 memory: memory.clone(),
                 failing: failing.clone(),
                 metrics: metrics.clone(),
-                batch_log_writes: config.batch_log_writes,
             };
             tasks::thread("store-writer", move || {
-                write::writer::run(write, &disk, space, tags, &commands, &shared);
+                write::writer::run(write, &disk, space, tags, frames, &commands, &shared);
             })
         };
         let thread = thread.map_err(|e| OpenError::system(&path, &e))?;
+
         let query_throttle = LongQueryThrottle::default();
         let readers = Readers::start(&path, read, &query_throttle);
         let readers = readers.map_err(|e| OpenError::system(&path, &e))?;
@@ -139,6 +149,7 @@ impl Store {
             metrics.clone(),
         );
         background.checkpointing = Some(checkpointing.map_err(|e| OpenError::system(&path, &e))?);
+
         if let Some(instance) = instance {
             let follow = IndexerConfig {
                 database: path.clone(),
@@ -154,6 +165,7 @@ impl Store {
             let _ = memory.search.set(indexer.search.clone());
             background.indexer = Some(indexer);
         }
+
         Ok(Self {
             readers,
             recent_log,

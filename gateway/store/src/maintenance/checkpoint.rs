@@ -18,7 +18,10 @@ use crate::{
     database::sqlite,
     memory::{notify::StopFlag, recent_log::RecentLog},
     read::long_query_throttle::LongQueryThrottle,
-    write::wal_sync::{DurableSeq, Unsettled},
+    write::{
+        wal_file,
+        wal_sync::{DurableSeq, Unsettled},
+    },
 };
 
 /// A checkpoint starts when this many bytes are not copied yet.
@@ -127,7 +130,7 @@ impl Checkpointer {
     }
 
     fn run_loop(&self, database: &mut DatabaseFlush) -> Result<(), Unsettled> {
-        let connection = connect(&self.database, self.durability)?;
+        let connection = connect(&self.database, self.durability, &self.on_disk)?;
         let (mut refused_at, mut seen) = (0, 0);
         let mut wal_restart = WalRestart::default();
         let (mut last_commit, mut last_copy) = (Instant::now(), Instant::now());
@@ -187,7 +190,7 @@ impl Checkpointer {
         database: &mut DatabaseFlush,
     ) -> Result<(), Unsettled> {
         for _ in 0..MAX_PASSES {
-            database.flush().inspect_err(|_| self.on_disk.doubt_database())?;
+            self.on_disk.flush_database(|| database.flush())?;
             let log = checkpoint(connection, "NOOP")?;
             if log.uncopied() <= MAX_BLOCKING_BYTES || self.stop.is_set() {
                 break;
@@ -231,11 +234,10 @@ impl Checkpointer {
 
     /// Runs a checkpoint, unless a part of the log or of the database may be missing on disk.
     fn copy(&self, connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus> {
-        if self.on_disk.is_in_doubt() {
-            return Ok(WalStatus { done: false, ..checkpoint(connection, "NOOP")? });
+        match self.on_disk.checkpoint(connection, || checkpoint(connection, mode))? {
+            Some(log) => Ok(log),
+            None => Ok(WalStatus { done: false, ..checkpoint(connection, "NOOP")? }),
         }
-        checkpoint(connection, mode)
-            .inspect_err(|error| self.on_disk.doubt_after(connection, error))
     }
 
     /// Waits for a commit. Returns false after the timeout.
@@ -258,7 +260,11 @@ fn size(path: &Path) -> u64 {
     fs::metadata(path).map_or(0, |file| file.len())
 }
 
-fn connect(path: &Path, durability: Durability) -> rusqlite::Result<Connection> {
+fn connect(
+    path: &Path,
+    durability: Durability,
+    on_disk: &DurableSeq,
+) -> rusqlite::Result<Connection> {
     let mut connection = Connection::open_with_flags(
         path,
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
@@ -277,6 +283,7 @@ fn connect(path: &Path, durability: Durability) -> rusqlite::Result<Connection> 
     sqlite::flush_checkpoints(&connection)?;
     connection.pragma_update(None, "journal_size_limit", MAX_LOG_FILE_BYTES)?;
     connection.pragma_update(None, "cache_size", -256)?;
+    wal_file::wrap(&connection, on_disk)?;
     Ok(connection)
 }
 
@@ -321,19 +328,21 @@ fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<WalStatus
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::write::wal_sync::WalSync;
 
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn the_database_is_flushed_before_a_restart_and_a_failure_keeps_the_log() {
-        let dir = tempfile::tempdir().unwrap();
-        let database = dir.path().join("db");
-        let writer = Connection::open(&database).unwrap();
+    /// A database with a commit that is only in its log.
+    fn with_log(database: &Path) -> Connection {
+        let writer = Connection::open(database).unwrap();
         let sql = format!(
             "PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0; \
              CREATE TABLE t AS SELECT zeroblob({RESTART_BYTES})"
         );
         writer.execute_batch(&sql).unwrap();
-        let checkpointer = Checkpointer {
+        writer
+    }
+
+    fn checkpointer(database: PathBuf) -> Checkpointer {
+        Checkpointer {
             database,
             durability: Durability::Full,
             on_disk: DurableSeq::default(),
@@ -341,7 +350,49 @@ mod tests {
             query_throttle: LongQueryThrottle::default(),
             metrics: Arc::default(),
             stop: StopFlag::default(),
+        }
+    }
+
+    /// The kernel reports a lost page once, so the checkpoint's own flush would succeed.
+    #[test]
+    fn a_checkpoint_that_begins_during_a_failing_flush_copies_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let checkpointer = checkpointer(dir.path().join("db"));
+        let mut writer = with_log(&checkpointer.database);
+        let connection =
+            connect(&checkpointer.database, Durability::Full, &checkpointer.on_disk).unwrap();
+
+        // The flush fails when the checkpoint has ended, or has had time to start and to wait for the flush.
+        let (report_start, started) = crossbeam_channel::bounded(1);
+        let (report_end, ended) = crossbeam_channel::bounded::<()>(1);
+        let flush = move || {
+            report_start.send(()).unwrap();
+            let _ = ended.recv_timeout(Duration::from_secs(1));
+            Err(io::Error::other("no"))
         };
+        let disk = WalSync::with(flush, checkpointer.on_disk.clone());
+        let disk = thread::scope(|scope| {
+            let flushing = scope.spawn(move || {
+                disk.flush(1).unwrap_err();
+                disk
+            });
+            started.recv().unwrap();
+            let _ = checkpointer.copy(&connection, "PASSIVE");
+            drop(report_end);
+            flushing.join().unwrap()
+        });
+        assert_eq!(checkpoint(&connection, "NOOP").unwrap().copied, 0);
+
+        disk.recover_after_failure(&mut writer).unwrap();
+        assert_eq!(checkpointer.copy(&connection, "PASSIVE").unwrap().uncopied(), 0);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_database_is_flushed_before_a_restart_and_a_failure_keeps_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let checkpointer = checkpointer(dir.path().join("db"));
+        let _writer = with_log(&checkpointer.database);
         let ended = thread::scope(|scope| {
             // This file cannot be flushed.
             let run = scope

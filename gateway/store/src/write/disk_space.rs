@@ -158,11 +158,10 @@ impl DiskSpace {
             return;
         }
         self.uncopied += bytes;
-        if self.uncopied >= self.reserve / 4 && !self.on_disk.is_in_doubt() {
+        if self.uncopied >= self.reserve / 4 {
             self.uncopied = 0;
-            let copied = connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
-            if let Err(error) = copied {
-                self.on_disk.doubt_after(connection, &error);
+            let copy = || connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()));
+            if let Err(error) = self.on_disk.checkpoint(connection, copy) {
                 tracing::debug!(%error, "cannot copy the write-ahead log into the database");
             }
         }
@@ -231,18 +230,15 @@ impl DiskSpace {
     /// Copies the write-ahead log into the database and truncates it. Returns false if a reader blocks this
     /// or the disk is too full.
     pub fn copy_log(&self, connection: &Connection) -> bool {
-        if self.on_disk.is_in_doubt() {
-            return false;
-        }
         let copy = || -> rusqlite::Result<i64> {
             connection.busy_timeout(COPY_TIMEOUT)?;
             connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))
         };
-        let copied = copy().inspect_err(|error| self.on_disk.doubt_after(connection, error));
+        let copied = self.on_disk.checkpoint(connection, copy);
         if let Err(error) = connection.busy_timeout(crate::database::sqlite::BUSY_TIMEOUT) {
             tracing::warn!(%error, "cannot reset the lock timeout of the writer");
         }
-        copied.is_ok_and(|busy| busy == 0)
+        copied == Ok(Some(0))
     }
 
     /// Empties the reserve file, for an operation that frees space.

@@ -13,6 +13,7 @@ pub(super) mod page_cache;
 pub(super) mod queue;
 pub(super) mod remove;
 pub(super) mod tombstones;
-mod wal_batch;
+pub(super) mod wal_batch;
+pub(super) mod wal_file;
 pub(super) mod wal_sync;
 pub(super) mod writer;

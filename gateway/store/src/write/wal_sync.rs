@@ -8,8 +8,9 @@
 //! they are later in the same log, so they cannot survive without these commits.
 //!
 //! After a failed sync, the kernel considers the lost pages written, and the next sync succeeds without them.
-//! So the whole log is rewritten before the next commit or checkpoint. If the database has lost pages that way, only
-//! the log has them, and SQLite copies them again only at the next start. So nothing is written until then.
+//! So all syncs of the log take turns, also SQLite's own (`wal_file.rs`), and after a failure none succeeds until the
+//! whole log is rewritten. If the database has lost pages that way, only the log has them, and SQLite copies them again
+//! only at the next start. So nothing is written until then.
 
 use std::{
     cell::Cell,
@@ -24,7 +25,8 @@ use std::{
 };
 
 use nostr_gateway_pipeline::Seq;
-use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, config::DbConfig, ffi};
+use parking_lot::Mutex;
+use rusqlite::{Connection, OpenFlags, TransactionBehavior, config::DbConfig, ffi};
 
 use super::disk_space;
 use crate::{config::Durability, database::sqlite};
@@ -32,6 +34,8 @@ use crate::{config::Durability, database::sqlite};
 /// SQLite continues to write to a deleted log, but a restart would not find it.
 const DELETED: &str = "the write-ahead log (gateway.db-wal) was deleted by another program; restart the \
                        gateway, which saves its content";
+
+const IN_DOUBT: &str = "an earlier flush of the write-ahead log has failed";
 
 pub(crate) const NEEDS_RESTART: &str =
     "the disk has failed to write the database: events cannot be stored until the gateway restarts";
@@ -93,6 +97,9 @@ struct State {
     is_in_doubt: AtomicBool,
     /// A flush of the database has failed, so it may lack pages that SQLite counts as copied.
     needs_restart: AtomicBool,
+    /// Locked from the start of a flush until its failure is recorded: of the log, and of the database.
+    log_flush: Mutex<()>,
+    database_flush: Mutex<()>,
 }
 
 impl DurableSeq {
@@ -111,12 +118,39 @@ impl DurableSeq {
     }
 
     /// Whether the disk may lack a part of the log or of the database. A checkpoint could then damage the database.
-    pub fn is_in_doubt(&self) -> bool {
+    fn is_in_doubt(&self) -> bool {
         self.0.is_in_doubt.load(Ordering::Acquire) || self.needs_restart()
     }
 
-    /// Records that a write or flush has failed.
-    pub fn doubt(&self) {
+    /// Runs a flush of the log, unless an earlier one has failed.
+    pub fn flush_log(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let _guard = self.0.log_flush.lock();
+        if self.0.is_in_doubt.load(Ordering::Acquire) {
+            return Err(io::Error::other(IN_DOUBT));
+        }
+        flush().inspect_err(|_| self.doubt())
+    }
+
+    /// Runs a flush of the database, between checkpoints.
+    pub fn flush_database(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let _guard = self.0.database_flush.lock();
+        flush().inspect_err(|_| self.doubt_database())
+    }
+
+    /// Runs a checkpoint on this connection. `None` if a part of the log or of the database may be missing on disk.
+    pub fn checkpoint<T>(
+        &self,
+        connection: &Connection,
+        run: impl FnOnce() -> rusqlite::Result<T>,
+    ) -> rusqlite::Result<Option<T>> {
+        let _guard = self.0.database_flush.lock();
+        if self.is_in_doubt() {
+            return Ok(None);
+        }
+        run().map(Some).inspect_err(|error| self.doubt_after(connection, error))
+    }
+
+    fn doubt(&self) {
         self.0.is_in_doubt.store(true, Ordering::Release);
     }
 
@@ -131,16 +165,13 @@ impl DurableSeq {
         self.0.needs_restart.load(Ordering::Acquire)
     }
 
-    /// Records a failed checkpoint on this connection. It may have failed to flush the log or the database.
-    pub fn doubt_after(&self, connection: &Connection, error: &rusqlite::Error) {
-        if error.sqlite_error_code() != Some(ErrorCode::SystemIoFailure) {
-            return;
-        }
-        self.doubt();
-        // The next checkpoint copies the pages of the failed one again, but not those of earlier ones.
+    /// Records that a checkpoint has failed to flush the database. A failed flush of the log has another code.
+    fn doubt_after(&self, connection: &Connection, error: &rusqlite::Error) {
         let is_flush = error
             .sqlite_error()
             .is_some_and(|error| error.extended_code == ffi::SQLITE_IOERR_FSYNC);
+
+        // The next checkpoint copies the pages of the failed one again, but not those of earlier ones.
         let copied = || connection.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(2));
         if is_flush && copied() != Ok(0) {
             self.doubt_database();
@@ -201,10 +232,10 @@ impl WalSync {
 
     /// Like [`Self::flush`], with this durability instead of the configured one.
     pub fn flush_with(&self, durability: Durability, newest: Seq) -> io::Result<()> {
-        let flushed = if durability == Durability::Full { (self.flush)() } else { Ok(()) };
-        if flushed.is_err() {
-            self.on_disk.doubt();
-        }
+        let flushed = match durability {
+            Durability::Full => self.on_disk.flush_log(&self.flush),
+            Durability::Normal => Ok(()),
+        };
         self.on_disk.set_newest(if flushed.is_ok() { newest } else { 0 });
         // No delay after a failure, because only a flush shows that the disk works again.
         self.deadline.set(flushed.is_err().then(Instant::now));
@@ -236,16 +267,28 @@ impl WalSync {
         if !self.on_disk.is_in_doubt() {
             return Ok(());
         }
+
         if let Some(log) = &self.log {
             rewrite(connection, &log.file)?;
-            if log.is_deleted()? {
-                save_deleted(connection)?;
-            } else {
-                tracing::info!("committed events are synced to disk again");
-            }
         }
         self.on_disk.0.is_in_doubt.store(false, Ordering::Release);
+
+        match &self.log {
+            Some(log) if log.is_deleted().inspect_err(|_| self.on_disk.doubt())? => {
+                self.save_deleted(connection).inspect_err(|_| self.on_disk.doubt())?;
+            }
+            _ => tracing::info!("committed events are synced to disk again"),
+        }
         Ok(())
+    }
+
+    /// Copies a deleted log into the database.
+    fn save_deleted(&self, connection: &Connection) -> rusqlite::Result<()> {
+        let copy = || connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0));
+        match self.on_disk.checkpoint(connection, copy)? {
+            Some(0_i64) => Ok(()),
+            _ => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None)),
+        }
     }
 
     #[cfg(test)]
@@ -322,17 +365,6 @@ fn write_at(mut file: &File, chunk: &[u8], offset: u64) -> io::Result<()> {
     use io::{Seek, Write};
     file.seek(io::SeekFrom::Start(offset))?;
     file.write_all(chunk)
-}
-
-/// Copies a deleted log into the database.
-fn save_deleted(connection: &Connection) -> rusqlite::Result<()> {
-    let busy: i64 =
-        connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
-    if busy == 0 {
-        return Ok(());
-    }
-    let busy = ffi::Error::new(ffi::SQLITE_BUSY);
-    Err(rusqlite::Error::SqliteFailure(busy, None))
 }
 
 #[cfg(test)]
@@ -458,12 +490,23 @@ mod tests {
         assert!(on_disk.is_in_doubt() && !on_disk.has(1));
         disk.recover_after_failure(&mut writer).unwrap();
         assert!(!on_disk.is_in_doubt() && !on_disk.has(1));
-        // A checkpoint flushes the log, too.
-        for (code, is_in_doubt) in [(ffi::SQLITE_FULL, false), (ffi::SQLITE_IOERR_FSYNC, true)] {
-            let error = rusqlite::Error::SqliteFailure(ffi::Error::new(code), None);
-            on_disk.doubt_after(&writer, &error);
-            assert_eq!(on_disk.is_in_doubt(), is_in_doubt);
-        }
+    }
+
+    /// The checkpoint's flush has taken the error for pages that the writer is about to acknowledge.
+    #[test]
+    fn no_flush_succeeds_after_that_of_another_thread_has_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = open(&dir.path().join("db"));
+        let on_disk = DurableSeq::default();
+        let disk = WalSync::with(|| Ok(()), on_disk.clone());
+
+        on_disk.flush_log(|| Err(io::Error::other("no"))).unwrap_err();
+        disk.flush(1).unwrap_err();
+        assert!(!on_disk.has(1));
+
+        disk.recover_after_failure(&mut writer).unwrap();
+        disk.flush(1).unwrap();
+        assert!(on_disk.has(1));
     }
 
     #[test]

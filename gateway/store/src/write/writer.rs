@@ -30,8 +30,6 @@ pub(crate) struct Shared {
     /// Why events currently cannot be stored.
     pub failing: Arc<Failing>,
     pub metrics: Arc<Metrics>,
-    /// See [`crate::StorageConfig`].
-    pub batch_log_writes: bool,
 }
 
 /// Runs until the queue is closed and empty.
@@ -40,6 +38,7 @@ pub(crate) fn run(
     disk: &WalSync,
     space: DiskSpace,
     tags: TagWriter,
+    frames: WalBatcher,
     queue: &Receiver<WriteCommand>,
     shared: &Shared,
 ) {
@@ -51,11 +50,7 @@ pub(crate) fn run(
         head: *shared.recent_log.head().borrow(),
         changed: ChangeTracker::default(),
         tags,
-        frames: if shared.batch_log_writes {
-            WalBatcher::of(&connection).unwrap_or_else(|_| WalBatcher::off())
-        } else {
-            WalBatcher::off()
-        },
+        frames,
     };
     let mut writer = WriterThread {
         connection,

@@ -412,7 +412,6 @@ pub fn main() -> ExitCode {
     if creates_gateway_files(&command) {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     }
-    crate::store::database::sqlite::configure();
     if matches!(command, Command::Run(_) | Command::Doctor(_)) {
         crate::upstream::relays::proxy_environment::prepare_for_libraries();
     }

@@ -56,14 +56,6 @@ pub fn check_version(version: i32) -> Result<(), String> {
     ))
 }
 
-/// Stops SQLite from counting its memory, which takes a global lock at each allocation. Call it before the
-/// process has other threads; it has no effect once a database has been opened.
-#[allow(unsafe_code, reason = "rusqlite does not offer this function")]
-pub fn configure() {
-    // SAFETY: this option takes one integer, and no other thread uses SQLite yet.
-    unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_MEMSTATUS, 0) };
-}
-
 /// The path of an open database's write-ahead log, as used by SQLite.
 #[allow(unsafe_code, reason = "rusqlite does not offer this function")]
 pub fn log_of(connection: &Connection) -> PathBuf {

@@ -6,7 +6,6 @@ use super::{
     commit::{Committer, WriteResult},
     disk_space::{self, DiskSpace},
     group_commit::GroupCommit,
-    name_ids::NameIds,
     outage::{Failing, Outage, OutageKind},
     page_cache::PageCache,
     queue::{Answer, WriteCommand},
@@ -45,8 +44,6 @@ pub(crate) fn run(
     let committer = Committer {
         memory: &shared.memory,
         recent_log: &shared.recent_log,
-        topics: NameIds::topics(),
-        origins: NameIds::origins(),
         head: *shared.recent_log.head().borrow(),
         changed: ChangeTracker::default(),
         tags,

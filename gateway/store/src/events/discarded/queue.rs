@@ -16,7 +16,7 @@ use crate::{
     memory::topic_versions::ChangeTracker,
     sending::remembered,
     write::{
-        name_ids::NameIds,
+        name_ids,
         queue::{WriteCommand, WriteQueue},
     },
 };
@@ -68,7 +68,6 @@ impl DiscardQueue {
     fn write(&self, connection: &Connection, changed: &ChangeTracker) -> rusqlite::Result<()> {
         self.is_scheduled.store(false, Ordering::Release);
         let pending = std::mem::take(&mut *self.pending.lock());
-        let mut topics = NameIds::topics();
         for refused in pending {
             let (topic, record) = match refused {
                 Refused::FromPeer(topic, record) => (topic, record),
@@ -79,7 +78,7 @@ impl DiscardQueue {
             };
 
             let topic = match topic {
-                Some(name) => topics.get_or_insert(connection, name.as_str())?,
+                Some(name) => name_ids::topic(connection, name.as_str())?,
                 None => NO_TOPIC,
             };
             // Another copy may have been accepted since.

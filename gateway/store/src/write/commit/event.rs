@@ -19,7 +19,7 @@ use crate::{
     replicas::decisions,
     tables::unconfirmed_events,
     tag_index::TagIndex,
-    write::{deletion_requests, remove, tombstones},
+    write::{deletion_requests, name_ids, remove, tombstones},
 };
 
 impl Committer<'_> {
@@ -307,7 +307,7 @@ impl Committer<'_> {
         let is_private = write.placement.audience.is_private();
         let of_replicas = write.copy.as_ref().and(write.origin.topic());
         for topic in write.placement.topics.iter().chain(of_replicas) {
-            let topic = self.topics.get_or_insert(connection, topic.as_str())?;
+            let topic = name_ids::topic(connection, topic.as_str())?;
             discarded::add(connection, &self.changed, topic, &write.event, is_private, why)?;
         }
         Ok(())

@@ -12,6 +12,7 @@ use crate::{
     events::{audience, discarded, event_rows},
     owners::deferred_sharing,
     query::RELEASED,
+    write::name_ids,
 };
 
 /// The topic id in log entries without a topic. Real ids start at 1.
@@ -44,7 +45,7 @@ impl Committer<'_> {
         match (present.audience, wanted.audience) {
             (Audience::Local(reason), Audience::Public) if reason != LocalReason::Waiting => {
                 // It becomes what it would be if this write had come first. A log entry tells the streams.
-                let origin = self.origins.get_or_insert(connection, &write.log_name())?;
+                let origin = name_ids::origin(connection, &write.log_name())?;
                 let sql = "UPDATE events SET origin = ?2, audience = 0 WHERE row = ?1";
                 connection.prepare_cached(sql)?.execute((row, origin))?;
                 let reach = Reach::after(Previous::Local, Audience::Public);
@@ -118,7 +119,7 @@ impl Committer<'_> {
                 audience::make_public(connection, row, at)?;
                 // One of its topics may be public by now, and has gained an event.
                 for topic in &present.topics {
-                    self.changed.topic(self.topics.get_or_insert(connection, topic.as_str())?);
+                    self.changed.topic(name_ids::topic(connection, topic.as_str())?);
                 }
             }
             present.topics.extend(topic.cloned());
@@ -159,10 +160,10 @@ impl Committer<'_> {
         origin: &str,
     ) -> rusqlite::Result<Seq> {
         let topic_number = match topic {
-            Some(topic) => self.topics.get_or_insert(connection, topic.as_str())?,
+            Some(topic) => name_ids::topic(connection, topic.as_str())?,
             None => NO_TOPIC,
         };
-        let origin_number = self.origins.get_or_insert(connection, origin)?;
+        let origin_number = name_ids::origin(connection, origin)?;
         let position = self.next_position();
         connection
             .prepare_cached(
@@ -179,7 +180,7 @@ impl Committer<'_> {
         event: &Event,
         topic: &TopicName,
     ) -> rusqlite::Result<bool> {
-        let topic = self.topics.get_or_insert(connection, topic.as_str())?;
+        let topic = name_ids::topic(connection, topic.as_str())?;
         let added = connection
             .prepare_cached(
                 "INSERT OR IGNORE INTO memberships (topic, created_at, event, part) \

@@ -16,8 +16,7 @@ use nostr_gateway_protocol::kinds;
 use rusqlite::{Connection, TransactionBehavior};
 
 use super::{
-    deletion_requests, last_event::LastEvents, name_ids::NameIds, queue::WriteCommand, remove,
-    wal_batch::WalBatcher,
+    deletion_requests, last_event::LastEvents, queue::WriteCommand, remove, wal_batch::WalBatcher,
 };
 use crate::{
     database::open,
@@ -43,8 +42,6 @@ pub(super) enum WriteResult {
 pub(super) struct Committer<'m> {
     pub memory: &'m MemoryIndex,
     pub recent_log: &'m RecentLog,
-    pub topics: NameIds,
-    pub origins: NameIds,
     /// The newest sequence number, including uncommitted entries.
     pub head: Seq,
     /// Changes of the current transaction.
@@ -241,8 +238,6 @@ impl Committer<'_> {
 
     /// Resets what a failed group has changed in memory.
     pub fn roll_back(&mut self, head: Seq) {
-        self.topics.forget();
-        self.origins.forget();
         self.memory.authors.clear();
         self.head = head;
         self.changed.forget();

@@ -10,6 +10,7 @@ use super::Committer;
 use crate::{
     events::{audience, discarded, event_rows},
     replicas::{decisions, history, private_events},
+    write::name_ids,
 };
 
 impl Committer<'_> {
@@ -59,7 +60,7 @@ impl Committer<'_> {
             if !is_copied(&write.event, placement.audience) {
                 // Otherwise that replica would offer it again and again.
                 if write.origin.topic() == Some(topic) && !placement.topics.contains(topic) {
-                    let number = self.topics.get_or_insert(connection, topic.as_str())?;
+                    let number = name_ids::topic(connection, topic.as_str())?;
                     let why = DiscardReason::Refused;
                     discarded::add(connection, &self.changed, number, &write.event, true, why)?;
                 }
@@ -95,7 +96,7 @@ impl Committer<'_> {
 
         let topics = self.memory.replica_topics.read().clone();
         for topic in topics.iter().filter(|topic| !placement.topics.contains(topic)) {
-            let number = self.topics.get_or_insert(connection, topic.as_str())?;
+            let number = name_ids::topic(connection, topic.as_str())?;
             if history::take_out(connection, &self.changed, number, position, size)? {
                 let (list, id) = (DecisionList::Withdrawn, event.id.to_string());
                 decisions::record(connection, &self.changed, list, &id, Some(decisions::PRIVATE))?;

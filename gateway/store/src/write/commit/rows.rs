@@ -11,6 +11,7 @@ use super::Committer;
 use crate::{
     events::{accounts, audience, totals::WHOLE_STORE},
     memory::{self, bloom::prefix},
+    write::name_ids,
 };
 
 impl Committer<'_> {
@@ -51,10 +52,10 @@ impl Committer<'_> {
         let (event, topic) = (&write.event, write.placement.topics.first());
         let created_at = event.created_at.cast_signed();
         let topic = match topic {
-            Some(name) => Some(self.topics.get_or_insert(connection, name.as_str())?),
+            Some(name) => Some(name_ids::topic(connection, name.as_str())?),
             None => None,
         };
-        let origin = self.origins.get_or_insert(connection, &write.log_name())?;
+        let origin = name_ids::origin(connection, &write.log_name())?;
 
         let account = account.map(|account| accounts::id(connection, account)).transpose()?;
         let cost = account.map(|_| u32::try_from(budget::cost(event)).unwrap_or(u32::MAX));

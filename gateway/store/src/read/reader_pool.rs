@@ -310,7 +310,7 @@ impl ReaderPool {
         }
         let ends = state.idle >= self.max_idle || state.is_closed;
         if ends {
-            state.alive -= 1;
+            state.alive = state.alive.saturating_sub(1);
         } else {
             state.idle += 1;
         }
@@ -328,7 +328,7 @@ impl ReaderPool {
     fn stop(&self, state: &mut State) {
         state.is_closed = true;
         for _ in 0..std::mem::take(&mut state.idle) {
-            state.alive -= 1;
+            state.alive = state.alive.saturating_sub(1);
             self.send(None);
         }
     }

@@ -34,9 +34,9 @@ pub(crate) fn open(path: &Path) -> Result<(Connection, Vec<Connection>), OpenErr
     write
         .pragma_update(None, "journal_size_limit", maintenance::MAX_LOG_FILE_BYTES)
         .map_err(failed)?;
-    maintenance::shrink_at_start(&write).map_err(failed)?;
-    // The checkpoint thread does it.
+    // The checkpoint thread does it. Before the first write, because SQLite ignores a failure of an automatic one.
     write.pragma_update(None, "wal_autocheckpoint", 0).map_err(failed)?;
+    maintenance::shrink_at_start(&write).map_err(failed)?;
     sqlite::reuse_statements(&write).map_err(failed)?;
     tag_index::fill_if_missing(&mut write).map_err(failed)?;
     deletion_requests::apply_stored_requests(&mut write).map_err(failed)?;

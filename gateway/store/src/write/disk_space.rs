@@ -230,15 +230,13 @@ impl DiskSpace {
     /// Copies the write-ahead log into the database and truncates it. Returns false if a reader blocks this
     /// or the disk is too full.
     pub fn copy_log(&self, connection: &Connection) -> bool {
-        let copy = || -> rusqlite::Result<i64> {
-            connection.busy_timeout(COPY_TIMEOUT)?;
-            connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))
-        };
-        let copied = self.on_disk.checkpoint(connection, copy);
+        let copied = connection
+            .busy_timeout(COPY_TIMEOUT)
+            .and_then(|()| self.on_disk.truncate_log(connection));
         if let Err(error) = connection.busy_timeout(crate::database::sqlite::BUSY_TIMEOUT) {
             tracing::warn!(%error, "cannot reset the lock timeout of the writer");
         }
-        copied == Ok(Some(0))
+        copied == Ok(true)
     }
 
     /// Empties the reserve file, for an operation that frees space.

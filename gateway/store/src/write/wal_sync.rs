@@ -68,7 +68,7 @@ pub(crate) struct WalSync {
     flush: Flush,
     pub durability: Durability,
     log: Option<Arc<Log>>,
-    on_disk: DurableSeq,
+    pub on_disk: DurableSeq,
     /// When the next flush is due; `None` while all commits are flushed.
     deadline: Cell<Option<Instant>>,
 }
@@ -137,17 +137,26 @@ impl DurableSeq {
         flush().inspect_err(|_| self.doubt_database())
     }
 
-    /// Runs a checkpoint on this connection. `None` if a part of the log or of the database may be missing on disk.
+    /// Runs a checkpoint on this connection. `None` if a part of the log or of the database may be missing on disk, or
+    /// if another thread is copying or flushing: the writer must not wait for that.
     pub fn checkpoint<T>(
         &self,
         connection: &Connection,
         run: impl FnOnce() -> rusqlite::Result<T>,
     ) -> rusqlite::Result<Option<T>> {
-        let _guard = self.0.database_flush.lock();
+        let Some(_guard) = self.0.database_flush.try_lock() else { return Ok(None) };
         if self.is_in_doubt() {
             return Ok(None);
         }
         run().map(Some).inspect_err(|error| self.doubt_after(connection, error))
+    }
+
+    /// Copies the whole log into the database, and empties it. Returns false if a reader blocks that, or as
+    /// [`Self::checkpoint`] does.
+    pub fn truncate_log(&self, connection: &Connection) -> rusqlite::Result<bool> {
+        let is_busy =
+            || connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0));
+        Ok(self.checkpoint(connection, is_busy)? == Some(false))
     }
 
     fn doubt(&self) {
@@ -284,11 +293,10 @@ impl WalSync {
 
     /// Copies a deleted log into the database.
     fn save_deleted(&self, connection: &Connection) -> rusqlite::Result<()> {
-        let copy = || connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0));
-        match self.on_disk.checkpoint(connection, copy)? {
-            Some(0_i64) => Ok(()),
-            _ => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None)),
+        if self.on_disk.truncate_log(connection)? {
+            return Ok(());
         }
+        Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_BUSY), None))
     }
 
     #[cfg(test)]

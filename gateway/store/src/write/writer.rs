@@ -275,24 +275,28 @@ impl WriterThread<'_> {
             self.space.recover(&self.connection);
         }
 
-        if let Err(error) = self.copy_whole_log() {
-            tracing::warn!(%error, "cannot copy the write-ahead log; the next start tries again");
-
-            // Closing the connection would copy it, although the disk may lack a part of it or of the database.
-            let option = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
-            if let Err(error) = self.connection.set_db_config(option, true) {
-                tracing::debug!(%error, "cannot disable the checkpoint on close");
+        match self.copy_whole_log() {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(error) => {
+                tracing::warn!(%error, "cannot copy the write-ahead log; the next start tries again")
             }
+        }
+
+        // Closing the connection would copy it, although the disk may lack a part of it or of the database.
+        let option = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
+        if let Err(error) = self.connection.set_db_config(option, true) {
+            tracing::debug!(%error, "cannot disable the checkpoint on close");
         }
     }
 
-    /// Leaves everything in the database file. An active reader prevents this; then the next start does it.
-    fn copy_whole_log(&mut self) -> Result<(), Unsettled> {
+    /// Leaves everything in the database file. Returns false if a reader prevents this; then the next start does it.
+    fn copy_whole_log(&mut self) -> Result<bool, Unsettled> {
         self.disk.recover_after_failure(&mut self.connection)?;
         if self.disk.flush_deadline().is_some() {
             self.disk.flush(self.shared.recent_log.newest())?;
         }
-        Ok(self.connection.pragma_update(None, "wal_checkpoint", "TRUNCATE")?)
+        Ok(self.disk.on_disk.truncate_log(&self.connection)?)
     }
 }
 

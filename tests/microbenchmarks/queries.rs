@@ -148,6 +148,7 @@ fn fill(store: &Store, events: u64) {
             deferred: None,
             account: None,
             vanish: false,
+            copy: None,
             in_flight: 1_024,
             origin: Origin::Client {
                 connection: 1,

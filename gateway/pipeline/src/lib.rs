@@ -65,7 +65,7 @@ pub use event::{
     target::{SharingRule, Target},
 };
 pub use ingest::{
-    Candidate, Ingest, StartIngest,
+    Candidate, Ingest, OutcomeCounter, StartIngest,
     in_flight::{MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT, MAX_OTHERS_IN_FLIGHT},
 };
 pub use placement::{

@@ -110,7 +110,7 @@ impl Ingest {
             delivery: None,
         });
         let candidate = Candidate { event, origin, target: Target::Approved(placement) };
-        let (outcome, _) = self.submit_with(candidate, None, admitted).await;
+        let (outcome, _) = self.submit_with(candidate, None, admitted, None).await;
         if outcome.is_settled() {
             queue.end_approved(id).await?;
         }

@@ -47,6 +47,7 @@ use event_metrics::Arrival;
 use in_flight::{InFlightEvents, IngestPermits, MAX_IMPORTS_IN_FLIGHT, MAX_IN_FLIGHT};
 use precheck::Prechecked;
 use recent_ephemeral::RecentEphemeral;
+pub use reply::OutcomeCounter;
 use reply::{Recorder, Reply};
 use worker::{Evaluation, Forward, Job, Shared, Signatures};
 
@@ -273,13 +274,13 @@ impl Ingest {
 
     /// Like [`Self::submit`], with a remark if the event was accepted but did not go the usual way.
     pub async fn submit_explained(&self, candidate: Candidate) -> (Outcome, Option<Remark>) {
-        self.submit_with(candidate, None, None).await
+        self.submit_with(candidate, None, None, None).await
     }
 
     /// Like [`Self::submit`] for an event of a topic. Calls `forward` before the commit, if this very copy has
     /// a valid signature, has passed all checks, and belongs in that topic. Otherwise drops it.
     pub async fn submit_and_forward(&self, candidate: Candidate, forward: Forward) -> Outcome {
-        self.submit_with(candidate, Some(forward), None).await.0
+        self.submit_with(candidate, Some(forward), None, None).await.0
     }
 
     /// Like [`Self::submit`] for `import --budget`: a new event gets an account without being metered, and a
@@ -288,7 +289,7 @@ impl Ingest {
         let account = Account::of_import(&candidate, former, &self.routing, unix_now())
             .and_then(|account| self.budgets.account_for(&candidate.event.pubkey, account));
         let admitted = Admission { account: Ok(account), delivery: None };
-        self.submit_with(candidate, None, Some(admitted)).await.0
+        self.submit_with(candidate, None, Some(admitted), None).await.0
     }
 
     /// Like [`Self::submit_explained`]. `is_copy` means that the stream does not keep the event: context, a timeline,
@@ -297,9 +298,10 @@ impl Ingest {
         &self,
         candidate: Candidate,
         is_copy: bool,
+        counter: Arc<dyn OutcomeCounter>,
     ) -> (Outcome, Option<Remark>) {
         let admitted = is_copy.then(|| self.budgets.admit_copy(&candidate, &self.routing.private));
-        self.submit_with(candidate, None, admitted).await
+        self.submit_with(candidate, None, admitted, Some(counter)).await
     }
 
     async fn submit_with(
@@ -307,6 +309,7 @@ impl Ingest {
         candidate: Candidate,
         forward: Option<Forward>,
         admitted: Option<Admission>,
+        counter: Option<Arc<dyn OutcomeCounter>>,
     ) -> (Outcome, Option<Remark>) {
         let keeps_account = admitted.is_some();
         let Admission { account, delivery } =
@@ -318,6 +321,7 @@ impl Ingest {
             budgets: self.budgets.clone(),
             refusals: self.refusals.clone(),
             metrics: self.metrics.clone(),
+            counter,
         };
         let (reply, answer) = Reply::channel(Some(recorder));
         let _pending = match account {

@@ -9,13 +9,18 @@ use tokio::sync::oneshot;
 
 use super::{answer::Answer, event_metrics::Arrival};
 use crate::{
-    Budgets,
+    Budgets, Outcome,
     budget::Delivery,
     event::refusals::{Refusals, Subject},
     metrics::Metrics,
 };
 
-/// Records one event's outcome in its peer's budget, the log of refusals and the metrics.
+/// A submitter's own statistics. They are complete even if it stops waiting for its events.
+pub trait OutcomeCounter: Send + Sync {
+    fn count(&self, outcome: &Outcome);
+}
+
+/// Records one event's outcome in its peer's budget, the log of refusals, the metrics and its submitter's statistics.
 pub(crate) struct Recorder {
     /// `None` unless a peer has delivered the event.
     pub delivery: Option<Delivery>,
@@ -24,6 +29,7 @@ pub(crate) struct Recorder {
     pub budgets: Budgets,
     pub refusals: Refusals,
     pub metrics: Arc<Metrics>,
+    pub counter: Option<Arc<dyn OutcomeCounter>>,
 }
 
 impl Recorder {
@@ -36,6 +42,9 @@ impl Recorder {
             self.refusals.record(self.subject, *grounds);
         }
         self.arrival.record(&answer.outcome, &self.metrics);
+        if let Some(counter) = self.counter {
+            counter.count(&answer.outcome);
+        }
     }
 }
 

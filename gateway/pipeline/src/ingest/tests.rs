@@ -245,6 +245,24 @@ async fn outcomes_are_recorded_after_their_submitter_is_dropped() {
 }
 
 #[tokio::test]
+async fn a_stream_counts_the_events_that_it_no_longer_waits_for() {
+    #[derive(Default)]
+    struct Outcomes(Mutex<Vec<Outcome>>);
+
+    impl OutcomeCounter for Outcomes {
+        fn count(&self, outcome: &Outcome) {
+            self.0.lock().push(outcome.clone());
+        }
+    }
+
+    let ((ingest, writer), outcomes) = (pipeline(), Arc::<Outcomes>::default());
+    let submitted = ingest.submit_from_relay(candidate("dropped"), false, outcomes.clone());
+    assert!(submitted.now_or_never().is_none());
+    soon(writer.commit()).await;
+    assert_eq!(*outcomes.0.lock(), [Outcome::Stored(1)]);
+}
+
+#[tokio::test]
 async fn an_outcome_is_recorded_although_its_submitter_never_reads_it() {
     let (ingest, writer) = pipeline();
     let mut stalled = Box::pin(ingest.submit(candidate("unread")));

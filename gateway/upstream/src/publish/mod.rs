@@ -407,6 +407,7 @@ impl RelayPublisher {
     fn report_status(&mut self, client: Option<&Connection>, status: &Mutex<PublishStatus>) {
         let (watermark, sent) = (self.publish_queue.watermark(), &self.publish_queue.sent);
         let unread = self.head.borrow().saturating_sub(watermark.read());
+        let retries = self.publish_queue.retries() + self.retries.as_ref().map_or(0, VecDeque::len);
         let (state, reason) = self.state(client, unread);
         if let Some(reason) = reason.as_ref().filter(|_| self.reported.reason.is_none()) {
             let (stream, url) = (&*self.start.relay.stream, &*self.start.relay.url);
@@ -423,7 +424,7 @@ impl RelayPublisher {
             known: sent.known,
             refused: sent.refused.iter().map(|(why, count)| ((*why).into(), *count)).collect(),
             refused_in_row: sent.refused_in_row.clone(),
-            waiting: watermark.open_count() as u64 + unread,
+            waiting: (watermark.open_count() + retries) as u64 + unread,
             lag_s: 0,
             oldest: watermark.oldest(),
             cursor: watermark.position(),

@@ -144,6 +144,8 @@ pub struct PublishQueue {
     /// By the time at which they are due.
     waiting: BTreeMap<(Instant, Seq), QueuedEvent>,
     bytes: usize,
+    /// How many of the events were dropped before. The watermark does not count these.
+    retries: usize,
     in_flight: BTreeMap<Seq, QueuedEvent>,
     /// Events that the relay has refused without a clear reason. They take turns as probes.
     refused: VecDeque<QueuedEvent>,
@@ -196,6 +198,7 @@ impl PublishQueue {
             progress,
             waiting: BTreeMap::new(),
             bytes: 0,
+            retries: 0,
             in_flight: BTreeMap::new(),
             refused: VecDeque::new(),
             refusal_text: "".into(),
@@ -218,6 +221,11 @@ impl PublishQueue {
     /// The log position up to which everything is done.
     pub fn position(&self) -> Seq {
         self.watermark().position()
+    }
+
+    /// How many dropped events are queued again.
+    pub const fn retries(&self) -> usize {
+        self.retries
     }
 
     pub const fn plugin_pause(&self) -> Option<&PluginPause> {
@@ -280,6 +288,7 @@ impl PublishQueue {
         if !self.contains(entry.seq) {
             self.recent.add(entry.event.id);
             self.bytes += entry.event.json().len();
+            self.retries += 1;
             self.waiting.insert(
                 (now, entry.seq),
                 QueuedEvent { is_retry: true, ..QueuedEvent::of(entry, now) },
@@ -470,6 +479,7 @@ impl PublishQueue {
     fn close(&mut self, queued_event: &QueuedEvent) {
         self.watermark().close(queued_event.seq);
         self.bytes = self.bytes.saturating_sub(queued_event.event.json().len());
+        self.retries -= usize::from(queued_event.is_retry);
     }
 
     fn give_up(

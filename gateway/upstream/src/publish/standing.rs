@@ -162,6 +162,10 @@ impl OwedPages<'_> {
         if std::mem::take(&mut self.has_retries) {
             let RelayAccount { selection, store, .. } = self.account;
             for id in store.dropped_ids(selection.relay.clone(), DropState::Retry).await? {
+                // The sender saves the relay's answers only every few seconds.
+                if !matches!(self.account.dropped(id).await?, Some((_, DropState::Retry))) {
+                    continue;
+                }
                 events.extend(
                     store
                         .entries_of(id)

@@ -47,7 +47,7 @@ enum Job {
 }
 
 /// A job that has failed.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct FailedJob {
     part: QueryPartId,
     is_look_back: bool,
@@ -84,6 +84,8 @@ struct BackfillRun<'r> {
     failure: Option<String>,
     /// The job that failed first in the last attempt, unless the relay was throttling all of them.
     first_failed: Option<FailedJob>,
+    /// All jobs that have failed for another reason than throttling, and have not succeeded since.
+    failed: HashSet<FailedJob>,
     poll_at: Instant,
     looked_back_at: u64,
     /// The relay's count of cut answers, and when it was last compared, in Unix seconds.
@@ -127,6 +129,7 @@ impl UpstreamRelay {
             has_succeeded: false,
             failure: None,
             first_failed: None,
+            failed: HashSet::new(),
             poll_at: Instant::now() + POLL_INTERVAL,
             looked_back_at: unix_now(),
             cuts: client.relay().cuts(),
@@ -155,7 +158,7 @@ impl BackfillRun<'_> {
         let jobs = self.jobs(&wanted);
         let next = jobs.iter().copied().find(|(query, _)| !self.later.contains(&query.part));
         if self.has_recovered(&jobs) && unconfirmed.is_empty() {
-            self.end_failures();
+            self.end_failures(&jobs);
         }
         self.show_progress(&wanted, &jobs, next, unconfirmed.is_empty());
 
@@ -348,6 +351,7 @@ impl BackfillRun<'_> {
 
         let open = jobs.len().max(usize::from(!is_confirmed));
         self.relay.status_tracker.catch_up(|status| {
+            status.is_counted = true;
             status.parts = wanted.len();
             status.done = wanted.len().saturating_sub(open);
             if open == 0 {
@@ -452,12 +456,16 @@ impl BackfillRun<'_> {
             Err(error) => error,
         };
 
+        // Throttling says nothing about the job that it has hit.
+        let is_look_back = job == Job::LookBack;
+        let at_fault = if error.is_throttling() { &[] } else { parts.as_slice() };
+        let failed = Vec::from_iter(at_fault.iter().map(|&part| FailedJob { part, is_look_back }));
         if self.later.is_empty() {
             self.failures += 1;
-            let is_look_back = job == Job::LookBack;
-            let failed = parts.first().map(|&part| FailedJob { part, is_look_back });
-            self.first_failed = failed.filter(|_| !error.is_throttling());
+            self.first_failed = failed.first().copied();
         }
+        self.failed.extend(failed);
+
         let pause = doubled(MIN_BACKOFF, self.failures.saturating_sub(1), MAX_BACKOFF);
         self.retry_at = Instant::now() + pause;
         self.has_succeeded = false;
@@ -495,13 +503,20 @@ impl BackfillRun<'_> {
         self.has_succeeded && self.later.is_empty() && !is_stuck
     }
 
-    fn end_failures(&mut self) {
+    /// Ends the backoff. The problem is shown until the last job that has failed succeeds.
+    fn end_failures(&mut self, jobs: &[(&QueryPart, Job)]) {
         self.failures = 0;
         self.first_failed = None;
-        let Some(failure) = self.failure.take() else { return };
+
+        self.failed.retain(|failed| failed.is_among(jobs));
+        if self.failure.is_none() {
+            return;
+        }
+
+        let ended = self.failure.take_if(|_| self.failed.is_empty());
         self.relay.status_tracker.catch_up(|status| {
-            status.trouble.take_if(|trouble| *trouble == failure);
-            status.gap.take_if(|gap| *gap == failure);
+            status.trouble.take_if(|trouble| Some(&*trouble) == ended.as_ref());
+            status.gap.take_if(|gap| Some(&*gap) == ended.as_ref());
             status.is_locked_out = false;
         });
     }

@@ -12,7 +12,8 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
-    Candidate, EventReader, Ingest, Origin, Outcome, PrivateTopics, StreamRelay, Target,
+    Candidate, EventReader, Ingest, Origin, Outcome, OutcomeCounter, PrivateTopics, StreamRelay,
+    Target,
     budget::{self, Class, Pool},
     event::{origin::relay_name, refusals::Cause},
     metrics::Metrics,
@@ -108,7 +109,9 @@ impl IntakeStats {
     pub fn count_release(&self) {
         self.new.fetch_add(1, Ordering::Relaxed);
     }
+}
 
+impl OutcomeCounter for IntakeStats {
     fn count(&self, outcome: &Outcome) {
         let reason = match outcome {
             Outcome::Stored(_) | Outcome::Ephemeral => {
@@ -167,7 +170,7 @@ pub(crate) struct IntakeSource {
     pub demand: Option<watch::Receiver<RelayQuery>>,
     pub context: Option<Arc<RelayContext>>,
     pub seen: SeenEvents,
-    pub taken: IntakeStats,
+    pub taken: Arc<IntakeStats>,
     /// Called with the outcome of each event.
     pub observer: Box<dyn Fn(&Outcome) + Send + Sync>,
     /// Events of the stream's relays that were refused, so that each is decided about only once.
@@ -416,8 +419,9 @@ impl IntakeSource {
         }
         let person = person_behind(&event);
         let rules = self.rules_version();
+        let candidate = Candidate { event, origin, target };
         let submitted =
-            self.intake.ingest.submit_from_relay(Candidate { event, origin, target }, is_copy);
+            self.intake.ingest.submit_from_relay(candidate, is_copy, self.taken.clone());
         #[cfg(test)]
         let submitted = crate::tests::in_no_time(Box::pin(submitted));
         let (outcome, remark) = submitted.await;
@@ -440,7 +444,6 @@ impl IntakeSource {
         {
             latest_posts.record(&self.url, pubkey, created_at.min(unix_now()));
         }
-        self.taken.count(&outcome);
         (self.observer)(&outcome);
 
         if let Some(rule) = Rule::of_outcome(&outcome).filter(|_| self.demand.is_some()) {

@@ -74,6 +74,20 @@ pub struct CatchUpStatus {
     pub is_locked_out: bool,
     #[serde(skip)]
     pub stage: Stage,
+    /// The backfill of this connection has counted its queries. Until then, 0 of 0 says nothing.
+    #[serde(skip)]
+    pub is_counted: bool,
+}
+
+impl CatchUpStatus {
+    /// The state of a relay that serves our subscriptions.
+    const fn state(&self) -> RelayState {
+        if self.is_counted && self.done == self.parts {
+            RelayState::Live
+        } else {
+            RelayState::CatchingUp
+        }
+    }
 }
 
 /// One relay, for `status`. Times are Unix seconds.
@@ -273,9 +287,7 @@ impl RelayStatusTracker {
     /// The relay does only part of what was requested; `why` tells what is missing.
     pub fn serves_in_part(&self, why: Option<String>) {
         self.with(|now| {
-            let catch_up = &now.catch_up;
-            let is_done = catch_up.done == catch_up.parts;
-            now.state = if is_done { RelayState::Live } else { RelayState::CatchingUp };
+            now.state = now.catch_up.state();
             if why.is_some() {
                 now.error = why;
             }
@@ -296,11 +308,10 @@ impl RelayStatusTracker {
     pub fn catch_up(&self, change: impl FnOnce(&mut CatchUpStatus)) {
         self.with(|now| {
             change(&mut now.catch_up);
-            let catch_up = &now.catch_up;
-            let is_done = catch_up.done == catch_up.parts;
+
             // A relay that refuses live events stays in that state.
             if matches!(now.state, RelayState::CatchingUp | RelayState::Live) {
-                now.state = if is_done { RelayState::Live } else { RelayState::CatchingUp };
+                now.state = now.catch_up.state();
             }
         });
     }
@@ -371,11 +382,30 @@ impl RelayStatusTracker {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_relay_is_live_only_when_its_queries_are_counted_and_done() {
+        let status_tracker = RelayStatusTracker::new();
+        status_tracker.serves();
+        assert_eq!(status_tracker.state(), RelayState::CatchingUp);
+        status_tracker.catch_up(|status| status.fetched = 1);
+        assert_eq!(status_tracker.state(), RelayState::CatchingUp);
+
+        let cases =
+            [(0, 2, RelayState::CatchingUp), (2, 2, RelayState::Live), (0, 0, RelayState::Live)];
+        for (done, parts, state) in cases {
+            status_tracker.catch_up(|status| {
+                (status.done, status.parts, status.is_counted) = (done, parts, true);
+            });
+            assert_eq!(status_tracker.state(), state, "{done} of {parts}");
+        }
+    }
+
     /// The planner gives up relays that refuse.
     #[test]
     fn a_relay_that_serves_in_part_is_live_and_has_an_error() {
         let status_tracker = RelayStatusTracker::new();
         let error = || status_tracker.status("ws://a", &IntakeStats::default()).error;
+        status_tracker.catch_up(|status| status.is_counted = true);
         status_tracker.refuses("too many subscriptions".to_owned());
         assert_eq!(status_tracker.state(), RelayState::Refusing);
         status_tracker.serves_in_part(None);

@@ -82,3 +82,25 @@ async fn reading_new_events_does_not_end_the_failure_of_a_look_back() {
     };
     check_retries(&gateway, &relay, is_retry).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_problem_lasts_until_all_failed_queries_have_recovered() {
+    for kind in [5, 7] {
+        // First the queries for reactions and for deletions both fail, and then only one of them.
+        let (gateway, relay) = (Gateway::start().await, slow_relay());
+        relay.change(|script| script.habits.earliest_since = Some(events::now() - HOUR_S));
+        let settings = json!({"filter": {"kinds": [7]}, "history": "1d"});
+        gateway.apply(&[stream("s", &relay, settings)]).await;
+        gateway.wait_for_relay("s", has_trouble).await;
+        sleep(Duration::from_secs(60)).await;
+        relay.change(|script| {
+            script.habits = Habits { restricted_kind: Some(kind), ..Habits::default() };
+        });
+
+        for _ in 0..2 * 4 * MAX_BACKOFF.as_secs() {
+            sleep(Duration::from_millis(250)).await;
+            let status = gateway.status("s");
+            assert!(has_trouble(&status["relays"][0]), "kind {kind}: {status}");
+        }
+    }
+}

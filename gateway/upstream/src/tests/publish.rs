@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use nostr_gateway_pipeline::metrics::StreamOutcomeLabels;
+use nostr_gateway_pipeline::{
+    metrics::StreamOutcomeLabels,
+    sending::{DropCause, DropState},
+};
 use nostr_gateway_sys::clock;
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
@@ -368,4 +371,27 @@ async fn publishing_pauses_when_a_relay_rejects_everything() {
     let sent = relay.events_when_quiet(QUIET_PERIOD).await;
     assert!(sent < 200, "{sent} were sent to a relay that accepts nothing");
     until("the relay is tried again", || relay.counts().verb("EVENT") > sent).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retried_event_waits_until_the_relay_has_accepted_it() {
+    let (gateway, relay) = (Gateway::start().await, Relay::new(refusing("invalid: no"), &[]));
+    gateway.apply(&[stream("s", &relay, json!({"direction": "up"}))]).await;
+    gateway.wait_for_relay("s", is_connected).await;
+    let new = new_notes(3);
+    gateway.publish(&new).await;
+    assert_eq!(relay.events_when_quiet(QUIET_PERIOD).await, 3);
+
+    relay.go_offline();
+    gateway.wait_for_relay("s", |relay| !is_connected(relay)).await;
+    let saved = gateway.streams.saved();
+    saved.store.resolve_dropped("s".into(), DropCause::Failed, DropState::Retry).await.unwrap();
+    gateway.wait_for("s", |status| status["waiting"] == 3).await;
+
+    relay.change(|script| script.event = OnEvent::Store);
+    relay.go_online();
+    gateway.wait_for("s", |status| status["waiting"] == 0).await;
+    let relays = saved.all_relays().await.unwrap();
+    assert_eq!(saved.account(&relays[0]).owed().next().await.unwrap().len(), 0);
+    relay.has_exactly(&new).await;
 }

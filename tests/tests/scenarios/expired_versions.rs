@@ -5,6 +5,7 @@ use nostr_gateway_tests::{
     scripted::{Script, ScriptedRelay},
 };
 use nostr_sdk::{Event, Keys};
+use serde_json::json;
 
 use crate::{
     common::sync::SOON,
@@ -84,4 +85,27 @@ async fn an_expired_version_replaces_from_a_relay_but_not_from_a_client() {
     gateway.command(&["upstream", "add", &relay.url(), "--topic", "town"]).await.assert_success();
     wait_for(&gateway, &[], &[&old, &new]).await;
     assert_stays_away(&gateway, "town", &old).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delete_finds_the_copy_that_is_kept_for_members() {
+    let author = Keys::generate();
+    let gateway = builder("A", &author).start().await;
+    create_den(&gateway).await;
+    for topic in ["town", "den"] {
+        send(&gateway.topic_url(topic), &sold(&author, topic, events::now() + 5)).await;
+    }
+    gateway.wait_for_metric(r#"nostr_gateway_evicted_total{cause="expired"}"#, 2, SOON).await;
+
+    let cases: [(&[&str], u64); 4] = [
+        (&[r#"{"kinds":[1]}"#], 0),
+        (&[r#"{"kinds":[30402]}"#, "--topic", "den"], 1),
+        (&[r#"{"kinds":[30402]}"#], 1),
+        (&[r#"{"kinds":[30402]}"#], 0),
+    ];
+    for (arguments, count) in cases {
+        let reply = gateway.command(&[&["delete", "--yes", "--json"], arguments].concat()).await;
+        assert_eq!(reply.json(), json!({"matches": count, "deleted": count}), "{arguments:?}");
+    }
+    assert_stays_away(&gateway, "town", &for_sale(&author, "town")).await;
 }

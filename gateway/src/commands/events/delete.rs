@@ -1,4 +1,5 @@
-//! Permanently deletes events that are stored, or held for review or a job. Peers and relays cannot bring them back.
+//! Permanently deletes events that are stored, held for review or a job, or kept as expired versions. Peers and
+//! relays cannot bring them back.
 
 use std::{
     collections::BTreeSet,
@@ -8,11 +9,13 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{delivered_by, matches::MatchPager, require_topic, selection, shortened, waiting};
+use super::{
+    UnlistedEvent, delivered_by, matches::MatchPager, require_topic, selection, shortened, unlisted,
+};
 use crate::{
     commands::{
         Audited, Command, CommandError, Context, LongCommand, Needs,
-        preview::{self, Counter, Irreversible, Preview, Previewed},
+        preview::{self, Counter, EventCount, Irreversible, Preview, Previewed},
     },
     pipeline::{EventWriter, Placement, Removal, Role},
     plural::pluralize,
@@ -75,7 +78,9 @@ impl Irreversible for Delete {
             !(spares_current && is_current)
         };
         let mut events = counter.matching(filter, topic, Role::Operator, &mut is_deleted).await?;
-        events.add(counter.held(&waiting(counter, &self.filter, topic).await?));
+        for UnlistedEvent { event, is_private } in unlisted(counter, &self.filter, topic).await? {
+            events.add(EventCount::one(&event, &counter.owners, is_private));
+        }
 
         let what = format!("the owners' current profiles, lists, articles and wallets ({current})");
         let note = if spares_current {
@@ -123,8 +128,8 @@ impl Command for Delete {
                     delivered_by(gateway, peer, &self.filter, self.topic.as_ref()).await?
                 }
                 None => {
-                    let held = waiting(gateway, &self.filter, self.topic.as_ref()).await?;
-                    held.iter().map(|held| held.event.id).collect()
+                    let events = unlisted(gateway, &self.filter, self.topic.as_ref()).await?;
+                    events.iter().map(|unlisted| unlisted.event.id).collect()
                 }
             };
             loop {

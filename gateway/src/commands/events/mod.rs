@@ -22,7 +22,7 @@ pub use share::Share;
 use super::{CommandError, Context, Entry, entry, key_or_peer::peer_id};
 use crate::{
     pipeline::PendingReview,
-    protocol::{EventId, Filter, TopicName, input},
+    protocol::{Event, EventId, Filter, TopicName, input},
 };
 
 pub const ALL: &[Entry] = &[
@@ -103,22 +103,35 @@ async fn delivered_by(
     Ok(gateway.store.delivered_by(peer, &filter, topic).await?)
 }
 
-/// The matching events that are held for review or a job, and are not stored. A `limit` selects among stored events only.
-async fn waiting(
+/// An event that the gateway has, although no query finds it.
+struct UnlistedEvent {
+    event: Event,
+    is_private: bool,
+}
+
+/// The matching events that are held for review or a job, or are kept as expired versions. A `limit` selects among stored
+/// events only.
+async fn unlisted(
     gateway: &Context,
     filter_text: &str,
     topic: Option<&TopicName>,
-) -> Result<Vec<PendingReview>, CommandError> {
+) -> Result<Vec<UnlistedEvent>, CommandError> {
     let filter = filter(filter_text)?;
-    let mut matches = Vec::new();
-    for held in gateway.store.held_events().await? {
-        let PendingReview { event, placement, .. } = &held;
-        if filter.limit.is_none()
-            && filter.selects(event)
+    if filter.limit.is_some() {
+        return Ok(Vec::new());
+    }
+
+    let expired = gateway.store.kept_expired_versions(filter.clone(), topic.cloned()).await?;
+    let mut matches = Vec::from_iter(
+        expired.into_iter().map(|(event, is_private)| UnlistedEvent { event, is_private }),
+    );
+
+    for PendingReview { event, placement, .. } in gateway.store.held_events().await? {
+        if filter.selects(&event)
             && topic.is_none_or(|topic| placement.topics.contains(topic))
             && gateway.store.locate(event.id).await?.is_none()
         {
-            matches.push(held);
+            matches.push(UnlistedEvent { event, is_private: placement.audience.is_private() });
         }
     }
     Ok(matches)

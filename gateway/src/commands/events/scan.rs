@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{Listed, STEP_BYTES, delivered_by, marks::Marks, matches::MatchPager, waiting};
+use super::{Listed, STEP_BYTES, delivered_by, marks::Marks, matches::MatchPager, unlisted};
 use crate::{
     commands::{
         Audited, Command, CommandError, Context, LongCommand, Needs, execution::Steps, topic,
@@ -38,7 +38,7 @@ pub struct Scan {
     #[arg(skip)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// For `delete`: also counts the events that wait for a plugin's job.
+    /// For `delete`: also counts the events that no query finds, like those that wait for a plugin's job.
     #[arg(skip)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waiting: bool,
@@ -89,7 +89,7 @@ impl Command for Scan {
         }
         let mut found = 0;
         if self.count && self.waiting {
-            found = waiting(gateway, &self.filter, self.topic.as_ref()).await?.len() as u64;
+            found = unlisted(gateway, &self.filter, self.topic.as_ref()).await?.len() as u64;
         }
         if self.count
             && let Some(count) = matches.exact_count().await?

@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
     DiscardReason, Placement, StoreError,
     budget::{Account, Class},
 };
-use nostr_gateway_protocol::{Event, EventId, TopicName};
+use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey, TopicName};
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{
@@ -138,6 +138,62 @@ pub(crate) fn proofs(
         }
     }
     Ok(proofs)
+}
+
+/// The proofs that a filter selects, each with whether it is private. With a topic, only those that were in it.
+/// Stored versions count too if they have expired, because they are about to become proofs.
+pub(crate) fn matching_proofs(
+    connection: &Connection,
+    filter: &Filter,
+    topic: Option<&TopicName>,
+) -> rusqlite::Result<Vec<(Event, bool)>> {
+    let mut select = connection.prepare_cached(
+        "SELECT json, NOT max(scope = ?1) FROM expired_versions AS expired WHERE json NOT NULL \
+         AND (?2 IS NULL OR EXISTS (SELECT 1 FROM gone INDEXED BY gone_by_id JOIN topics USING (topic) \
+         WHERE substr(gone.id, 1, 8) = substr(expired.id, 1, 8) AND gone.id = expired.id AND name = ?2)) \
+         GROUP BY id",
+    )?;
+    let values = (versions::EVERYWHERE, topic.map(TopicName::as_str));
+
+    let mut proofs = Vec::new();
+    for row in select.query_map(values, |row| <(Box<str>, bool)>::try_from(row))? {
+        let (json, is_private) = row?;
+        let event = event_rows::parse(&json)?;
+        if filter.selects(&event) {
+            proofs.push((event, is_private));
+        }
+    }
+
+    let mut select = connection.prepare_cached(
+        "SELECT row FROM events INDEXED BY events_by_expiry \
+         WHERE expires_at <= unixepoch() AND identifier NOT NULL",
+    )?;
+    for row in select.query_map([], |row| row.get(0))? {
+        let row = row?;
+        let event = event_rows::read_event(connection, row)?;
+        let placement = audience::placement_of(connection, row)?;
+        if filter.selects(&event) && topic.is_none_or(|topic| placement.topics.contains(topic)) {
+            proofs.push((event, placement.audience.is_private()));
+        }
+    }
+    Ok(proofs)
+}
+
+/// Deletes a proof for the operator. Its tombstone stays. Returns whether there was one.
+pub(crate) fn remove_proof(connection: &Connection, id: &EventId) -> rusqlite::Result<bool> {
+    let sql = "UPDATE expired_versions SET json = NULL WHERE id = ?1 AND json NOT NULL";
+    Ok(connection.prepare_cached(sql)?.execute([id.0])? > 0)
+}
+
+/// The ids of an author's proofs.
+pub(crate) fn proofs_by(
+    connection: &Connection,
+    key: &PublicKey,
+) -> rusqlite::Result<Vec<EventId>> {
+    connection
+        .prepare_cached("SELECT id FROM expired_versions WHERE pubkey = ?1 AND json NOT NULL")?
+        .query_map([key.0], |row| row.get(0).map(EventId))?
+        .collect()
 }
 
 /// Deletes the proofs that one target of a deletion request names. Their tombstones stay.

@@ -10,7 +10,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use nostr_gateway_pipeline::{Presence, Seq, StoreError};
-use nostr_gateway_protocol::{Event, EventId, TopicName};
+use nostr_gateway_protocol::{Event, EventId, Filter, TopicName};
 use rusqlite::params;
 
 use crate::{
@@ -148,6 +148,22 @@ impl Store {
             let ids = of_topic.into_iter().map(|(_, id)| id);
             Ok(expired_versions::proofs(connection, &topic, is_private, ids)?)
         })
+    }
+
+    /// The expired versions that are kept for members and match, each with whether it is private. No query finds them.
+    ///
+    /// # Errors
+    /// When the database cannot be read.
+    pub async fn kept_expired_versions(
+        &self,
+        filter: Filter,
+        topic: Option<TopicName>,
+    ) -> Result<Vec<(Event, bool)>, StoreError> {
+        self.query(move |connection| {
+            let snapshot = connection.unchecked_transaction()?;
+            Ok(expired_versions::matching_proofs(&snapshot, &filter, topic.as_ref())?)
+        })
+        .await
     }
 
     /// The result of [`super::presence::presence`] for an event, if it is in memory.

@@ -151,13 +151,18 @@ fn remove_selected(
     removal: &Removal,
 ) -> rusqlite::Result<u64> {
     match removal {
-        Removal::Event(id) => match event_rows::row_of(connection, id)? {
-            Some(found) => {
-                remove_row(connection, changed, found, DiscardReason::Banned).map(u64::from)
-            }
-            None => Ok(0),
-        },
+        Removal::Event(id) => {
+            expired_versions::remove_proof(connection, id)?;
+            let Some(found) = event_rows::row_of(connection, id)? else { return Ok(0) };
+            remove_row(connection, changed, found, DiscardReason::Banned).map(u64::from)
+        }
         Removal::Author { key, keep, keeps_requests_to_vanish } => {
+            for id in expired_versions::proofs_by(connection, key)? {
+                if keep.binary_search(&id).is_err() {
+                    expired_versions::remove_proof(connection, &id)?;
+                }
+            }
+
             let Some(author) = memory.author(connection, key)? else { return Ok(0) };
             let is_kept = |id: &EventId, kind| {
                 keep.binary_search(id).is_ok() || *keeps_requests_to_vanish && kind == kinds::VANISH
@@ -168,6 +173,7 @@ fn remove_selected(
             let mut removed = 0;
             for id in ids {
                 let mut was_here = review_queue::remove_deleted(connection, changed, id)?;
+                was_here |= expired_versions::remove_proof(connection, id)?;
                 if let Some(found) = event_rows::row_of(connection, id)? {
                     was_here |= remove_row(connection, changed, found, DiscardReason::Removed)?;
                 }

@@ -1,5 +1,9 @@
 //! Tests that an expired version keeps the older ones away, and what is kept of it.
 
+use nostr_gateway_pipeline::{EventWriter, Removal};
+use nostr_gateway_protocol::{EventId, Filter};
+use nostr_gateway_sys::tasks;
+
 use super::*;
 use crate::tests::write_from;
 
@@ -101,7 +105,38 @@ async fn a_proof_is_offered_in_its_topic_for_90_days() {
 }
 
 #[tokio::test]
-async fn only_its_author_deletes_a_proof() {
+async fn the_operator_deletes_and_bans_proofs() {
+    let mut bench = Bench::with(&[]).await;
+    let versions = [1, 2, 3, 4].map(|author| expired(author, 1));
+    bench.write_to(versions.to_vec(), &["town"]).await;
+    for _ in ["still stored", "kept as proofs"] {
+        let found = bench.store.kept_expired_versions(Filter::default(), Some(topic("town"))).await;
+        assert_eq!(found.unwrap().len(), versions.len());
+        bench.round().await;
+    }
+
+    let ban = |author, keep: &[EventId]| Removal::Author {
+        key: key(author),
+        keep: keep.into(),
+        keeps_requests_to_vanish: false,
+    };
+    let removals = [
+        (Removal::Events(vec![versions[0].id]), false),
+        (Removal::Event(versions[1].id), false),
+        (ban(3, &[]), false),
+        (ban(4, &[versions[3].id]), true),
+    ];
+    for (version, (removal, stays)) in versions.iter().zip(removals) {
+        let (store, removed) = (bench.store.clone(), removal.clone());
+        tasks::blocking(move || store.remove(removed)).await.unwrap().unwrap();
+        assert_eq!(bench.offers(version, "town").await, stays, "{removal:?}");
+    }
+    assert!(bench.refuses_older(1).await);
+    bench.store.close().await;
+}
+
+#[tokio::test]
+async fn no_other_author_deletes_a_proof() {
     let mut bench = Bench::with(&[]).await;
     let versions = [1, 2, 3, 4].map(|author| expired(author, 1));
     bench.write_to(versions.to_vec(), &["town"]).await;

@@ -71,3 +71,39 @@ async fn a_site_is_allowed_at_once_for_one_topic_until_that_is_undone() {
     gateway.interrupt().await;
     assert_eq!(sites(&gateway.restart().await).await, json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disallowed_site_does_not_get_the_rest_of_a_query_or_reconciliation() {
+    const NOTES: usize = 100;
+
+    let gateway = builder("gateway").start().await;
+    gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
+    gateway.command(&["topic", "allow", "den", SITE]).await.assert_success();
+
+    // The private notes are newer, and take far more than the buffers of a connection.
+    let keys = Keys::generate();
+    let public = events::event(&keys, 1, "public", &[], events::now() - 60);
+    RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&public).await;
+    let mut member = RawClient::connect(&gateway.topic_url("den")).await;
+    for number in 0..NOTES {
+        member.publish_accepted(&note(&keys, &format!("{number:03}").repeat(80_000))).await;
+    }
+
+    let mut page = RawClient::connect_from_page(&gateway.url(), SITE).await;
+    // In NIP-77, 61 is a message without ranges.
+    page.send(&json!(["NEG-OPEN", "ids", {}, "61"])).await;
+    assert_eq!(page.next().await[0], "NEG-MSG");
+    page.send(&json!(["REQ", "all", {"limit": 500}])).await;
+    assert_eq!(page.next().await[0], "EVENT");
+    gateway.command(&["topic", "disallow", "den", SITE]).await.assert_success();
+
+    let mut ids = Vec::new();
+    while let Some(event) = page.next().await.get(2) {
+        ids.push(event["id"].clone());
+    }
+    assert_eq!(ids.last().unwrap(), &public.id.to_hex());
+    assert!(ids.len() < NOTES / 2, "{} events", ids.len());
+
+    page.send(&json!(["NEG-MSG", "ids", "61"])).await;
+    assert_eq!(page.next().await[0], "NEG-ERR");
+}

@@ -138,7 +138,7 @@ impl Connection {
             Resource::Topic(name) if lost_topics.any(|lost| lost == name) => {
                 Some(CloseCause::Revoked)
             }
-            // A disallowed site keeps its public feeds. Only a query that has already begun still finds private events.
+            // A disallowed site keeps its public feeds. Its session begins a query in flight again.
             Resource::Root if has_keys && lost_topics.next().is_some() => {
                 Some(CloseCause::Narrowed)
             }

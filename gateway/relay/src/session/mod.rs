@@ -26,7 +26,7 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use nostr_gateway_pipeline::{
-    ClientApp, LogEntry, Origin, Scan, ScanItem, Scope, Seq, SharedViewer, StoreError,
+    ClientApp, LogEntry, Origin, Scan, ScanItem, Scope, Seq, SharedViewer, StoreError, Viewer,
     metrics::Metrics, rights::CloseCause,
 };
 use nostr_gateway_protocol::Prefix;
@@ -233,6 +233,8 @@ impl Drop for Gauges {
 struct Scanning {
     subscription: Arc<str>,
     scan: Scan,
+    /// The rights with which it has begun.
+    viewer: Arc<Viewer>,
     has_events: bool,
     /// Stored events sent so far.
     found: usize,

@@ -3,13 +3,15 @@
 //! Sorting and comparing runs on blocking threads, and a connection's reconciliations take turns.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeSet, HashMap, VecDeque},
     sync::Arc,
     time::Duration,
 };
 
-use nostr_gateway_pipeline::QueryVerb;
-use nostr_gateway_protocol::{EventId, Filter, Prefix, Reason, client_message, id_set::IdSet};
+use nostr_gateway_pipeline::{QueryVerb, Viewer};
+use nostr_gateway_protocol::{
+    EventId, Filter, Prefix, Reason, TopicName, client_message, id_set::IdSet,
+};
 use nostr_gateway_sys::tasks::{self, OwnedTask};
 use tokio::{
     sync::Semaphore,
@@ -35,6 +37,8 @@ pub(super) struct Reconciliations {
     first_messages: Queue,
     /// Separate, because a first message may wait for the capacity that the end of another one releases.
     further_messages: Queue,
+    /// The private topics whose ids the sets may have.
+    topics: BTreeSet<TopicName>,
 }
 
 /// Reconciliations with a message to answer, in order.
@@ -227,14 +231,18 @@ impl Session {
 
     pub(super) fn start_next_reconciliation(&mut self) {
         let Some(mut negentropies) = self.negentropies.take() else { return };
-        let Reconciliations { open, first_messages, further_messages } = &mut *negentropies;
+        let Reconciliations { open, first_messages, further_messages, topics } = &mut *negentropies;
         for queue in [first_messages, further_messages] {
             if queue.running.is_none()
                 && let Some(id) = queue.pending.pop_front()
                 && let Some(state) = open.get_mut(&id)
             {
                 let running = match std::mem::replace(state, State::Running) {
-                    State::Opened(request) => self.spawn_first_answer(request),
+                    State::Opened(request) => {
+                        let viewer = self.viewer.load_full();
+                        topics.extend(viewer.readable_topics().iter().cloned());
+                        self.spawn_first_answer(request, viewer)
+                    }
                     State::Continued { set, message } => {
                         let turns = self.relay.syncs.turns.clone();
                         tasks::spawn_owned("reconciliation", answer(turns, set, message))
@@ -248,11 +256,10 @@ impl Session {
     }
 
     /// Reads the ids for a request, and answers its message.
-    fn spawn_first_answer(&self, request: Request) -> OwnedTask<Answer> {
+    fn spawn_first_answer(&self, request: Request, viewer: Arc<Viewer>) -> OwnedTask<Answer> {
         let Request { mut filters, message, query, .. } = request;
         let relay = self.relay.clone();
         let scope = self.scope.clone();
-        let viewer = self.viewer.load_full();
         let capacity = relay.syncs.capacity_for(self.rates.as_deref());
         let max = relay.syncs.max;
         tasks::spawn_owned("reconciliation", async move {
@@ -287,6 +294,18 @@ impl Session {
 
     pub(super) async fn reconciled(&mut self, reconciled: Reconciled) -> Result<(), SessionEnd> {
         let Some(negentropies) = &mut self.negentropies else { return Ok(()) };
+
+        // A site that has lost a private topic keeps its connection to `/`, but must not get the rest of these ids.
+        if !negentropies.topics.is_subset(self.viewer.load().readable_topics()) {
+            let ids = Vec::from_iter(negentropies.open.keys().cloned());
+            self.negentropies = None;
+            for id in ids {
+                let why = "closed: your access has changed; start again";
+                self.send(client_message::neg_error(&id, &why)).await?;
+            }
+            return Ok(());
+        }
+
         let text = match reconciled {
             Reconciled::Answer(id, Ok((set, answer))) => {
                 let until = Instant::now() + MESSAGE_TIMEOUT;

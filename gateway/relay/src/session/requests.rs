@@ -136,12 +136,22 @@ impl Session {
         let Some(subscription) = self.open.get(&id) else { return };
         let interest = &subscription.interest;
         let (filters, scope) = (interest.filters.clone(), interest.scope.clone());
-        let scan = self.relay.reader.scan(filters, scope, self.viewer.load_full());
-        self.scanning = Some(Scanning { subscription: id, scan, has_events: false, found: 0 });
+        let viewer = self.viewer.load_full();
+        let scan = self.relay.reader.scan(filters, scope, viewer.clone());
+        self.scanning =
+            Some(Scanning { subscription: id, scan, viewer, has_events: false, found: 0 });
     }
 
     pub(super) async fn scanned(&mut self, item: Option<ScanItem>) -> Result<(), SessionEnd> {
         let Some(scanning) = &mut self.scanning else { return Ok(()) };
+
+        // A site that has lost a private topic keeps its connection to `/`, but must not get the rest of this answer.
+        if !scanning.viewer.readable_topics().is_subset(self.viewer.load().readable_topics()) {
+            self.pending_scans.push_front(scanning.subscription.clone());
+            self.scanning = None;
+            return Ok(());
+        }
+
         let has_events = std::mem::replace(&mut scanning.has_events, true);
         if let Some(ScanItem::Events(events)) = &item {
             scanning.found += events.len();

@@ -13,13 +13,14 @@ use crate::{
 };
 
 /// What the loss of rows in these tables means to the operator.
-const CONSEQUENCES: [(&[&str], &str); 9] = [
+const CONSEQUENCES: [(&[&str], &str); 10] = [
     (
         &["private_topics"],
         "private topics may be missing: check `topic list` before clients write to them",
     ),
     (&["topics", "joined_topics"], "topics may be missing, or their events: check `topic list`"),
     (&["owners"], "owners may be missing: check `owner list`"),
+    (&["unconfirmed_access"], "keys and sites wait for `access confirm`: check `access list`"),
     (&["moderation"], "bans and allowed keys may be missing: check `banned`"),
     (
         &["deleted_ids", "deleted_addresses", "vanished", "expired_versions", "gone"],

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use nostr_gateway_tests::{GatewayBuilder, events, http};
+use nostr_gateway_tests::{Gateway, GatewayBuilder, events, http};
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
@@ -53,6 +53,42 @@ async fn a_damaged_database_is_reported_exported_and_repaired() {
     assert_eq!(ids(&gateway.command(&["export"]).await.stdout).len(), 50);
     gateway.command(&backup).await.assert_success();
     assert_eq!(http::get(&gateway.admin, "/health").await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rights_wait_for_a_confirmation_if_a_repair_has_lost_the_unconfirmed_ones() {
+    let [guest, admin, owner] = [(); 3].map(|()| Keys::generate().public_key().to_hex());
+    let builder = GatewayBuilder::new(GATEWAY, "A")
+        .set("relay", "admins", &format!("[{admin:?}]"))
+        .set("relay", "url", "'ws://relay.example'")
+        .open_access();
+    let mut gateway = builder.clone().start().await;
+    gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
+    gateway.command(&["topic", "allow", "den", &guest]).await.assert_success();
+    gateway.command(&["owner", "add", &owner]).await.assert_success();
+    gateway.interrupt().await;
+
+    let file = builder.data_dir().join("gateway.db");
+    let sql = "SELECT rootpage FROM sqlite_schema WHERE name = 'unconfirmed_access'";
+    let database = rusqlite::Connection::open(&file).unwrap();
+    let page: u32 = database.query_row(sql, [], |row| row.get(0)).unwrap();
+    drop(database);
+    let mut bytes = fs::read(&file).unwrap();
+    bytes.chunks_mut(2_048).nth(page as usize - 1).unwrap().fill(0xa5);
+    fs::write(&file, bytes).unwrap();
+
+    let repaired = builder.command(&["repair"]).await;
+    assert!(repaired.stdout.contains("wait for `access confirm`"), "{repaired:?}");
+    let count = async |gateway: &Gateway| {
+        let list = gateway.command(&["access", "list", "--json"]).await.json();
+        list["rights"].as_array().unwrap().iter().filter(|it| it["state"] == "unconfirmed").count()
+    };
+    let mut gateway = builder.start().await;
+    assert_eq!(count(&gateway).await, 3);
+
+    gateway.command(&["access", "confirm"]).await.assert_success();
+    gateway.interrupt().await;
+    assert_eq!(count(&gateway.restart().await).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

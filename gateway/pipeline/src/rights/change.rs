@@ -148,16 +148,27 @@ fn check_space(entries: usize) -> Result<(), String> {
 
 /// The user has checked only the rights that exist now. Those of a configuration that is not in use go on waiting.
 fn confirm(rights: &Snapshot) -> Vec<Edit> {
+    if rights.saved.has_lost_unconfirmed {
+        let granted = rights.saved.granted.clone();
+        return vec![Edit::Replace { granted, unconfirmed: Default::default() }];
+    }
+
     let existing = rights.all().map(|(right, _)| right.confirmed_as());
     existing.filter(|right| rights.saved.unconfirmed.contains(right)).map(Edit::Confirm).collect()
 }
 
 fn start(rights: &Snapshot) -> Vec<Edit> {
+    // After a repair that has lost the unconfirmed rights, as little is known as after a restore on a new machine.
+    let mut edits = Vec::new();
+    if rights.saved.has_lost_unconfirmed {
+        edits = restore::merge(rights, None, &RestoredConfigs::default());
+    }
+
     // A later topic of the same name must not inherit guests and sites.
     let is_orphaned =
         |right: &&Right| right.topic().is_some_and(|topic| !rights.topics.contains_key(topic));
     let orphaned = rights.saved.granted.keys().filter(is_orphaned);
-    let mut edits = Vec::from_iter(orphaned.cloned().map(Edit::Revoke));
+    edits.extend(orphaned.cloned().map(Edit::Revoke));
 
     let mut owners = rights.owners();
     owners.retain(|key| !rights.is_granted(&Right::Owner(*key)));

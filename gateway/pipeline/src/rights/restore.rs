@@ -65,6 +65,12 @@ fn over_own_data(backup: &Snapshot, previous: PreviousRights) -> (SavedRights, V
     let PreviousRights { mut saved, same_topics } = previous;
     let is_known = |right: &Right| right.topic().is_none_or(|name| same_topics.contains(name));
 
+    // If a repair has lost what was waiting there, any right may have been.
+    if saved.has_lost_unconfirmed {
+        let all = saved.granted.keys().chain(backup.configured.iter());
+        saved.unconfirmed.extend(all.map(Right::confirmed_as));
+    }
+
     // What still waits has come from another backup. This one counts instead.
     saved.granted.retain(|right, _| {
         is_known(right) && (backup.is_granted(right) || !saved.unconfirmed.contains(right))

@@ -18,6 +18,9 @@ pub struct SavedRights {
     pub bans: BTreeMap<Ban, Arc<str>>,
     /// Also rights of the configuration. Some may have ended since.
     pub unconfirmed: BTreeSet<Right>,
+    /// A repair could not save all of that list, so any right may have been on it. All rights then count as
+    /// unconfirmed, until a start lists them again.
+    pub has_lost_unconfirmed: bool,
     /// `relay.owners` of the last run. A command on a stopped gateway may have another environment.
     pub configured_owners: BTreeSet<PublicKey>,
 }
@@ -57,8 +60,13 @@ impl SavedRights {
             Edit::Replace { granted, unconfirmed } => {
                 self.granted = granted;
                 self.unconfirmed = unconfirmed;
+                self.has_lost_unconfirmed = false;
             }
         }
+    }
+
+    pub(super) fn is_unconfirmed(&self, right: &Right) -> bool {
+        self.has_lost_unconfirmed || self.unconfirmed.contains(&right.confirmed_as())
     }
 
     pub(super) fn bans_holder_of(&self, right: &Right) -> bool {

@@ -59,7 +59,7 @@ impl Snapshot {
         self.source(right)?;
         Some(if self.saved.bans_holder_of(right) {
             RightState::Banned
-        } else if self.saved.unconfirmed.contains(&right.confirmed_as()) {
+        } else if self.saved.is_unconfirmed(right) {
             RightState::Unconfirmed
         } else {
             RightState::Active

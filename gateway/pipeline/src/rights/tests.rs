@@ -184,6 +184,21 @@ async fn a_restore_on_a_new_machine_suspends_rights_of_every_role() {
 }
 
 #[tokio::test]
+async fn a_restore_confirms_nothing_that_a_repair_has_left_in_doubt() {
+    let (writer, _) = start(&Arc::default(), &[]).await;
+    writer.change(RightsChange::grant(guest())).await.unwrap();
+
+    let saved = SavedRights {
+        granted: [(guest(), "".into())].into(),
+        has_lost_unconfirmed: true,
+        ..SavedRights::default()
+    };
+    let previous = PreviousRights { saved, same_topics: [den()].into() };
+    writer.change(RightsChange::Restore(Some(previous), RestoredConfigs::default())).await.unwrap();
+    assert_eq!(writer.rights().snapshot().state(&guest()), Some(RightState::Unconfirmed));
+}
+
+#[tokio::test]
 async fn a_restore_does_not_ban_a_later_owner() {
     let (writer, _) = start(&Arc::default(), &[]).await;
     writer.change(ban(OWNER)).await.unwrap();

@@ -166,8 +166,8 @@ impl RightsWriter {
 
         let count = pluralize(rights.len() as u64, "right", "rights");
         let effect = format!(
-            "keys or web sites have no access, because they may have been removed after the restored \
-             backup ({count})"
+            "keys or web sites have no access, because they may have been removed before a restore or \
+             repair ({count})"
         );
         // Most owners use no phone.
         let are_all_owners = rights.iter().all(|right| matches!(right, Right::Owner(_)));

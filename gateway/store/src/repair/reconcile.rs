@@ -10,6 +10,7 @@ use crate::{
     },
     memory::{bloom::BloomFilter, topic_versions::ChangeTracker},
     sending::streams,
+    tables::rights,
     tag_index,
     write::{deletion_requests, remove, tombstones},
 };
@@ -18,6 +19,8 @@ use crate::{
 const SENDING_IN_DOUBT: &str = "SELECT 1 FROM repair_damaged WHERE name IN \
     ('moderation', 'hidden', 'hidden_ids', 'kept_back', 'gone', 'joins', 'origins', 'upstream_records', 'upstream_up') \
     AND EXISTS (SELECT 1 FROM upstream_up UNION ALL SELECT 1 FROM upstream_records)";
+
+const RIGHTS_IN_DOUBT: &str = "SELECT 1 FROM repair_damaged WHERE name = 'unconfirmed_access'";
 
 /// What the new database holds.
 pub(super) struct RepairSummary {
@@ -41,6 +44,9 @@ pub(super) fn run(
         )?;
     }
     let is_sending_in_doubt = transaction.prepare(SENDING_IN_DOUBT)?.exists([])?;
+    if transaction.prepare(RIGHTS_IN_DOUBT)?.exists([])? {
+        rights::save_loss_of_unconfirmed(&transaction)?;
+    }
     transaction.execute_batch(include_str!("reconcile.sql"))?;
     if is_sending_in_doubt {
         streams::save_doubt(&transaction)?;

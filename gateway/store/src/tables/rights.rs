@@ -25,6 +25,8 @@ pub(super) const BANNED_ADDRESSES: &str = "blocked_ips";
 /// In `unconfirmed_access`, a key without a topic is an owner's unless it has one of these prefixes.
 const ADMIN_PREFIX: &str = "admin ";
 const LISTED_PREFIX: &str = "listed ";
+/// The holder in a row of that table which says that other rows are lost.
+const LOST_ROWS: &str = "lost rows";
 
 struct RightsTables(Arc<Store>);
 
@@ -102,8 +104,16 @@ pub(crate) fn read(connection: &Connection) -> rusqlite::Result<SavedRights> {
     // The database that a restore has set aside may have an earlier format.
     if connection.table_exists(None::<&str>, "unconfirmed_access")? {
         saved.unconfirmed = rights(connection, "SELECT topic, holder FROM unconfirmed_access")?;
+        let sql = "SELECT 1 FROM unconfirmed_access WHERE holder = ?1";
+        saved.has_lost_unconfirmed = connection.prepare(sql)?.exists([LOST_ROWS])?;
     }
     Ok(saved)
+}
+
+/// Records that a repair could not save all unconfirmed rights. Only a start knows the rights of the configuration.
+pub(crate) fn save_loss_of_unconfirmed(connection: &Connection) -> rusqlite::Result<()> {
+    let sql = "INSERT OR IGNORE INTO unconfirmed_access VALUES ('', ?1)";
+    connection.execute(sql, [LOST_ROWS]).map(drop)
 }
 
 fn apply(connection: &Connection, changed: &ChangeTracker, edit: &Edit) -> rusqlite::Result<()> {
@@ -203,6 +213,9 @@ fn columns(right: &Right) -> (&str, String) {
 
 /// The reverse of [`columns`].
 fn right_of(topic: &str, holder: &str) -> Option<Right> {
+    if holder == LOST_ROWS {
+        return None;
+    }
     if !topic.is_empty() {
         return Some(Right::in_topic(TopicName::new(topic).ok()?, Holder::parse(holder)));
     }

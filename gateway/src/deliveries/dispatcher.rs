@@ -32,6 +32,7 @@ pub(super) const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Timers stand still while a laptop sleeps, and the queue goes by the clock.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 const OUTBOX_OFF: &str = "outbox.enabled is off";
+const HELD: &str = "a plugin holds the event";
 
 /// A failed attempt that will be repeated.
 pub(super) struct Retry {
@@ -190,12 +191,17 @@ impl Deliveries {
     async fn attempt(self: Arc<Self>, to: Destination) -> Result<(), StoreError> {
         let store = &self.setup.store;
         let (mut events, mut min_age): (Vec<LocatedEvent>, _) = (Vec::new(), u64::MAX);
+        let mut has_held = false;
         let pending = store.deliveries().pending(&to).await?;
         let downtimes = store.downtimes().await?;
         for delivery in pending.iter().take(MAX_WRAPS_PER_CONNECTION) {
             let age = downtimes.running_since(delivery.queued_at);
             min_age = min_age.min(age);
+
+            // This is asked first, because an approved event is stored before it leaves the review queue.
+            let is_held = store.is_held(delivery.id).await?;
             match store.locate(delivery.id).await? {
+                None if is_held => has_held = true,
                 None => store.deliveries().finish_as_removed(delivery.id).await?,
                 Some(_) if age > GIVE_UP_AFTER_S => {
                     let failure = format!("gave up after a week: {}", delivery.detail);
@@ -205,6 +211,7 @@ impl Deliveries {
             }
         }
         let (result, max_backoff) = match to.channel {
+            _ if events.is_empty() && has_held => (Err(HELD.into()), MAX_INBOX_BACKOFF_S),
             _ if events.is_empty() => return Ok(()),
             Channel::Inbox => (self.send_to_inbox(&to, &events).await, MAX_INBOX_BACKOFF_S),
             _ if !self.outbox().config.enabled => (Err(OUTBOX_OFF.into()), MAX_RELAY_BACKOFF_S),

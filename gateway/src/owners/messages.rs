@@ -5,7 +5,7 @@ use crate::{
     clock::unix_now,
     deliveries::{MAX_RECIPIENTS, destination},
     pipeline::{
-        ClientApp, LocalReason, Origin, PublishResult, RelayHost, Target,
+        ClientApp, LocalReason, Origin, Outcome, PublishResult, RelayHost, Target,
         event::refusals::{Cause, Grounds, Subject},
         rights::viewer::parties,
     },
@@ -42,10 +42,14 @@ impl OwnerService {
             }
         };
         let outcome = self.submit(wrap, origin, Target::ROUTED).await;
-        if to.is_empty() || outcome.refusal().is_some() {
+
+        // A held message is queued now, because nothing says later which client has sent it. It leaves once it is stored.
+        let is_held = matches!(outcome, Outcome::Refused(Cause::Review, _)) && outcome.is_settled();
+        if to.is_empty() || outcome.refusal().is_some() && !is_held {
             return (outcome, None);
         }
         match self.setup.deliveries.enqueue(id, to).await {
+            Ok(()) if is_held => (outcome, None),
             Ok(()) => (outcome, Some("queued for the recipient's gateway".into())),
             Err(reason) => self.refuse(subject, Grounds::verified(Cause::Routing, reason)),
         }

@@ -85,6 +85,40 @@ async fn messages_cross_an_iroh_relay_and_wait_for_the_recipient() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_held_message_is_delivered_only_if_it_is_approved() {
+    let (_recipient, mut bob, _) = direct_inbox(Keys::generate()).await;
+    let sender = direct("sender").start().await;
+    let mut client = RawClient::connect(&sender.url()).await;
+    client.publish_accepted(&bob.card).await;
+
+    // Every gift wrap has a new key, which is outside the web.
+    let run = async |line: &str| {
+        sender.command(&Vec::from_iter(line.split(' '))).await.assert_success();
+    };
+    let owner = Keys::generate();
+    run(&format!("owner add {}", npub(&owner))).await;
+    client.publish_accepted(&event(&owner, 3, "", &[&["p", &"a".repeat(64)]], now())).await;
+    run("plugin add web-of-trust --grant lookup").await;
+    run("plugin config web-of-trust unknown=hold exempt_kinds=[] on_unready=refuse").await;
+
+    let [rejected, approved] = [(); 2].map(|()| wrap_for(&bob.keys));
+    for wrap in [&rejected, &approved] {
+        let (_, reason) = client.publish(wrap).await;
+        assert!(reason.starts_with("blocked: held for review"), "{reason}");
+    }
+
+    // A ban ends the deliveries of all events that are gone.
+    run(&format!("ban {}", npub(&Keys::generate()))).await;
+    run(&format!("review reject {}", rejected.id)).await;
+    run(&format!("review approve {}", approved.id)).await;
+    wait_until_located(&sender, &approved, "/deliveries/0/state", "delivered").await;
+    assert_eq!(
+        sorted_ids(&mut bob.client, json!({"kinds": [1_059]})).await,
+        [approved.id.to_hex()]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_a_valid_card_of_the_recipient_leads_to_an_inbox() {
     let (recipient, mut bob, _) = direct_inbox(Keys::generate()).await;
     let sender = direct("sender").start().await;

@@ -112,6 +112,13 @@ pub(crate) fn end_removed(connection: &Connection, id: &EventId) -> rusqlite::Re
     connection.prepare_cached(sql)?.execute([id.0])
 }
 
+/// Lets the deliveries of an event begin that were queued while it was held. That time does not count for their age.
+pub(crate) fn restart(connection: &Connection, id: &EventId) -> rusqlite::Result<usize> {
+    let sql = "UPDATE deliveries SET queued_at = unixepoch(), due_at = 0, detail = '' \
+               WHERE id = ?1 AND state = 'pending'";
+    connection.prepare_cached(sql)?.execute([id.0])
+}
+
 impl Store {
     pub fn deliveries(&self) -> DeliveryTable<'_> {
         DeliveryTable(self)

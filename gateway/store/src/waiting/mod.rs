@@ -153,6 +153,12 @@ impl Store {
     pub async fn held_events(&self) -> Result<Vec<PendingReview>, StoreError> {
         self.select("SELECT * FROM review_queue", (), review_queue::read).await
     }
+
+    /// Whether this event is held for review or for a job.
+    pub async fn is_held(&self, id: EventId) -> Result<bool, StoreError> {
+        let rows = self.select("SELECT 1 FROM review_queue WHERE id = ?1", [id.0], |_| Ok(()));
+        Ok(!rows.await?.is_empty())
+    }
 }
 
 fn any(connection: &Connection) -> rusqlite::Result<bool> {
@@ -183,11 +189,13 @@ pub(crate) fn end_removed(connection: &Connection, removal: &Removal) -> rusqlit
     Ok(())
 }
 
-/// The events that wait in a queue for stored events, but are gone.
+/// The events that wait in a queue for stored events, but are gone. A held message is queued before it is stored.
 fn no_longer_stored(connection: &Connection) -> rusqlite::Result<Vec<EventId>> {
     let mut ids = Vec::new();
     for queue in QUEUES.iter().filter(|queue| queue.is_stored) {
-        let mut select = connection.prepare(&format!("{} AND NOT {IS_STORED}", queue.rows))?;
+        let is_gone =
+            format!("NOT {IS_STORED} AND waiting.id NOT IN (SELECT id FROM review_queue)");
+        let mut select = connection.prepare(&format!("{} AND {is_gone}", queue.rows))?;
         for id in select.query_map([], |row| row.get("id"))? {
             ids.push(EventId(id?));
         }

@@ -14,6 +14,7 @@ use crate::{
     events::{audience, discarded, event_rows, removed_private},
     files,
     memory::topic_versions::ChangeTracker,
+    owners::deliveries,
     replicas::private_events,
     sending::kept_back,
     tables::stream_retries,
@@ -338,6 +339,7 @@ impl ReviewQueue for Store {
     fn end_approved(&self, id: EventId) -> BoxFuture<'_, Result<(), StoreError>> {
         let ended = self.writes.change(move |connection, changed| {
             kept_back::end(connection, changed, "item = ?1 AND cause = 'review'", [id.0])?;
+            deliveries::restart(connection, &id)?;
             connection.execute("DELETE FROM review_queue WHERE id = ?1", [id.0])
         });
         ended.map_ok(drop).boxed()

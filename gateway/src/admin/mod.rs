@@ -10,17 +10,19 @@ mod write_timeout;
 use std::{sync::Arc, time::Duration};
 
 use hyper::{Method, Request, StatusCode, Uri, body::Incoming, header::HOST};
+use serde_json::Value;
 
 pub use config::AdminConfig;
 
 use crate::{
     audit::Actor,
     commands::{
-        AnyCommand, CommandError, Gateway, budgets,
+        AnyCommand, CommandError, Gateway, Reply, budgets,
         plugin::PluginList,
         status::{Peers, Status},
         topic::TopicList,
         upstream::UpstreamList,
+        url_tokens,
     },
     metrics::Metrics,
     problems::Problems,
@@ -107,7 +109,7 @@ impl Admin {
         }
         let path = request.uri().path();
         if let Some(command) = readable(path) {
-            return self.execute(command).await;
+            return http::reply(self.read(command).await.map_or_else(Reply::Refused, Reply::Done));
         }
         match path {
             "/metrics" => {
@@ -123,7 +125,11 @@ impl Admin {
             }
             "/health" => match self.problems.admin_health(HealthCheck::of(request.uri())).await {
                 None => http::text(StatusCode::OK, "ok\n"),
-                Some(why) => http::text(StatusCode::SERVICE_UNAVAILABLE, why),
+                Some(mut why) => {
+                    let streams = self.gateway.configured_streams().unwrap_or_default();
+                    url_tokens::remove_from_text(&mut why, &streams);
+                    http::text(StatusCode::SERVICE_UNAVAILABLE, why)
+                }
             },
             "/" => http::text(
                 StatusCode::OK,
@@ -131,6 +137,18 @@ impl Admin {
             ),
             _ => http::text(StatusCode::NOT_FOUND, "not found\n"),
         }
+    }
+
+    /// Runs a command for the TCP listener, which anyone on this machine can reach.
+    async fn read(&self, command: Box<dyn AnyCommand>) -> Result<Value, CommandError> {
+        // A stream may be removed or added while the command runs.
+        let mut streams = self.gateway.configured_streams()?;
+        let reply = command.execute(self.gateway.clone(), Actor::Operator).await;
+        let mut value = reply.finish(drop).await?;
+        streams.extend(self.gateway.configured_streams()?);
+
+        url_tokens::remove(&mut value, &streams);
+        Ok(value)
     }
 
     async fn execute(&self, command: Box<dyn AnyCommand>) -> Answer {

@@ -126,7 +126,7 @@ impl Gateway {
         SavedStreams { reader: &*self.store, store: &*self.store, private: &self.private }
     }
 
-    pub(super) fn configured_streams(&self) -> Result<Vec<UpstreamConfig>, CommandError> {
+    pub(crate) fn configured_streams(&self) -> Result<Vec<UpstreamConfig>, CommandError> {
         Ok(match &self.running {
             Some(running) => {
                 running.streams.all().into_iter().map(|(config, _)| (*config).clone()).collect()

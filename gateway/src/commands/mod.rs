@@ -34,6 +34,7 @@ mod tests;
 pub mod timeline;
 pub mod topic;
 pub mod upstream;
+pub mod url_tokens;
 
 use serde_json::{Value, json};
 

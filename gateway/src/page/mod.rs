@@ -10,7 +10,6 @@ mod rates;
 mod responses;
 mod session_file;
 mod sessions;
-mod tokens;
 mod tools;
 
 use std::{

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use futures_util::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
 
-use super::{Page, Role, commands, responses::Failure, tokens};
+use super::{Page, Role, commands, responses::Failure};
 use crate::{
     clock::unix_now,
+    commands::url_tokens,
     commands::{topic::public_defaults, upstream::is_for_page},
     metrics::Metrics,
     protocol::normal_url,
@@ -66,7 +67,7 @@ impl Page {
         });
 
         if role != Role::Operator {
-            tokens::remove(&mut overview, &config.upstream);
+            url_tokens::remove(&mut overview, &config.upstream);
         }
         Ok(overview)
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, events, http, poll_until,
+    Gateway, GatewayBuilder, REPLY_TIMEOUT, RawClient, events, free_port, http, poll_until,
 };
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
@@ -428,5 +428,22 @@ async fn idle_connections_do_not_block_the_admin_listener() {
             // A queued request would wait until an idle connection times out.
             assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_admin_listener_shows_no_token_of_a_stream() {
+    let url = format!("ws://127.0.0.1:{}/secret-path?key=secret-key", free_port());
+    let gateway = GatewayBuilder::new(GATEWAY, "A")
+        .topics(&["town"])
+        .upstream("paid", &url, "town")
+        .start()
+        .await;
+
+    let shown = gateway.command(&["upstream", "list", "--json"]).await.stdout;
+    assert!(shown.contains("secret-key"), "{shown}");
+    for path in ["/status", "/upstreams", "/metrics"] {
+        let body = http::get(&gateway.admin, path).await.body;
+        assert!(body.contains("paid") && !body.contains("secret-"), "{path}: {body}");
     }
 }

@@ -1,11 +1,12 @@
-//! Keeps the tokens in the URLs of streams from browsers without a session. A session edits these URLs.
+//! Keeps the tokens in the URLs of streams from readers without a password: those of the admin listener, and browsers
+//! without a session.
 
 use serde_json::Value;
 
 use crate::{commands::preview::relay_name, protocol::normal_url, upstream::UpstreamConfig};
 
 /// Cuts each stream's URL down to its host and port, wherever a reply has it.
-pub(super) fn remove(reply: &mut Value, streams: &[UpstreamConfig]) {
+pub fn remove(reply: &mut Value, streams: &[UpstreamConfig]) {
     let mut urls = Vec::new();
     for stream in streams {
         for url in stream.urls.iter().chain(&stream.discover).chain(&stream.fallback) {
@@ -24,6 +25,13 @@ pub(super) fn remove(reply: &mut Value, streams: &[UpstreamConfig]) {
             replace(reply, url, &name);
         }
     }
+}
+
+/// Like [`remove`], for a reply that is plain text.
+pub fn remove_from_text(text: &mut String, streams: &[UpstreamConfig]) {
+    let mut reply = Value::from(text.as_str());
+    remove(&mut reply, streams);
+    reply.as_str().unwrap_or_default().clone_into(text);
 }
 
 fn replace(value: &mut Value, from: &str, to: &str) {
@@ -47,7 +55,12 @@ mod tests {
         let stream = serde_json::from_str(&json!({ "name": "a", "urls": urls }).to_string());
         let mut reply = json!({ "urls": urls, "all": [{ "text": "wss://a/?key=12 is down" }] });
 
-        remove(&mut reply, &[stream.unwrap()]);
+        let streams = [stream.unwrap()];
+        let mut text = "stream_away: wss://b:81/key is down".to_owned();
+        remove_from_text(&mut text, &streams);
+        assert_eq!(text, "stream_away: wss://b:81 is down");
+
+        remove(&mut reply, &streams);
         let urls = ["wss://a", "wss://a", "wss://b:81"];
         assert_eq!(reply, json!({ "urls": urls, "all": [{ "text": "wss://a is down" }] }));
     }

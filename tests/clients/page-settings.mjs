@@ -96,6 +96,15 @@ await check("pictures, by a click", async () => {
     const shown = note(page, "the lake").locator(`img[src="${picture}"]`);
     assert.equal(await shown.evaluate((image) => image.decode().then(() => image.naturalWidth)), 300);
 
+    // Those of a private note stay links, also if the note is not protected.
+    await home.run("topic", "create", "nest", "--private");
+    await home.publish(ada, { content: "the nest https://pictures.example/nest.png" }, "nest");
+    await page.reload();
+    await note(page, "the nest").getByText("Private", { exact: true }).waitFor();
+    await shown.waitFor();
+    assert.equal(await note(page, "the nest").locator(".picture").count(), 0);
+    await home.run("topic", "leave", "nest", "--forget-admin-key");
+
     // Another tab stops loading them, too.
     const other = await tab(profile, `${home.page}#/timeline`);
     await note(other, "the lake").locator(".picture").waitFor();

@@ -89,33 +89,44 @@ export const excerpt = (text) =>
 		).parts,
 	);
 
-/** @type {(text: string) => Child} The pictures that a public note links, or a button that turns pictures on. */
-function publicPictures(text) {
+/**
+ * The pictures that a public note links, or a button that turns pictures on. Their servers must not learn who reads a
+ * private note.
+ * @type {(text: string, isPrivate: Privacy) => Child}
+ */
+function publicPictures(text, isPrivate) {
+	if (isPrivate === true) return false;
+
 	const links = referencesIn(text).map((reference) => reference.text);
 	const pictures = links.filter((link) => /\.(avif|gif|jpe?g|png|webp)(\?|$)/i.test(link) && internetUrl(link));
 	if (pictures.length > 0 && mayTurnPicturesOn()) return p(button("Show pictures", askForPictures, { style: "link" }));
 
 	/** @param {Event} event */
 	const onerror = ({ target }) => /** @type {Element} */ (target).remove();
-	return pictures
-		.flatMap((link) => pictureUrl(link) ?? [])
-		.slice(0, MAX_PICTURES)
-		.map((src) => h("img", { class: "picture", alt: "Picture in the note", loading: "lazy", src, onerror }));
+	const sources = pictures.flatMap((link) => pictureUrl(link) ?? []).slice(0, MAX_PICTURES);
+	const images = () =>
+		sources.map((src) => h("img", { class: "picture", alt: "Picture in the note", loading: "lazy", src, onerror }));
+	if (!isPrivate || sources.length === 0) return images();
+
+	const placeholder = h("span", { hidden: true });
+	isPrivate().then((answer) => placeholder.replaceWith(...(answer ? [] : images())));
+	return placeholder;
 }
 
-/** @type {(content: string, openNote?: OpenNote, tags?: string[][], isPrivate?: boolean) => HTMLElement} */
+/** @type {(content: string, openNote?: OpenNote, tags?: string[][], isPrivate?: Privacy) => HTMLElement} */
 export function noteText(content, openNote, tags = [], isPrivate = false) {
 	// A picture post (NIP-68) has its links only in tags.
 	const unlinked = mediaOf(tags)
 		.map(({ url }) => url)
 		.filter((url) => url && !content.includes(url));
 	const whole = cut([content.trim(), ...unlinked].join("\n"), MAX_CHARS);
-	const files = isPrivate
-		? filesOf(
-				tags,
-				referencesIn(whole).map((reference) => reference.text),
-			)
-		: [];
+	const files =
+		isPrivate === true
+			? filesOf(
+					tags,
+					referencesIn(whole).map((reference) => reference.text),
+				)
+			: [];
 	const text = whole
 		.replace(REFERENCE, (link) => (files.some(({ url, hash }) => url === link || hash === hashIn(link)) ? "" : link))
 		.trim();
@@ -142,5 +153,5 @@ export function noteText(content, openNote, tags = [], isPrivate = false) {
 			{ class: "files" },
 			files.map((file) => fileView(file, file.url?.startsWith("https:") && referenceTo(file.url))),
 		);
-	return h("div", { class: "text" }, paragraph, more, shown, !isPrivate && publicPictures(text));
+	return h("div", { class: "text" }, paragraph, more, shown, publicPictures(text, isPrivate));
 }

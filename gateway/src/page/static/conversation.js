@@ -46,6 +46,9 @@ async function restriction(id) {
 	);
 }
 
+/** @type {(place: Place, event: NostrEvent) => Privacy} */
+const privacyOf = (place, { id }) => (place.topic ? place.isPrivate : async () => Boolean(await restriction(id)));
+
 /**
  * Counts the answers to notes.
  * @param {TopicEvents} events
@@ -159,7 +162,7 @@ async function openThread(place, id, isReplying) {
 							button("Reply", () => replyTo(event), { about: labelOf(event), style: "quiet" }),
 						),
 						openNote: (quoted) => openThread(place, quoted),
-						isPrivate: place.topic ? place.isPrivate : undefined,
+						isPrivate: privacyOf(place, event),
 					});
 				elements.set(event.id, element);
 				element.dataset.depth = String(Math.min(depth, MAX_INDENT));
@@ -283,7 +286,7 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 		if (isMuted?.(note)) return "a muted note";
 		return !name && (await restriction(note.id)) ? "a private note" : undefined;
 	}
-	const embedded = embeddedNotes(relay, standIn, (id) => openThread(place, id));
+	const embedded = embeddedNotes(relay, standIn, (id) => openThread(place, id), isPrivate);
 
 	/** @type {DrawEvent} */
 	function repostItem(event) {
@@ -318,7 +321,7 @@ export function conversation({ overview, signal }, { name, private: isPrivate },
 			below: actions(place, event, reply, thread),
 			hasAuthorLink: !name,
 			openNote: (id) => openThread(place, id),
-			isPrivate: name ? isPrivate : undefined,
+			isPrivate: privacyOf(place, event),
 		});
 	}
 	const draft = composer(place, posted);

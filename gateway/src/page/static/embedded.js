@@ -9,8 +9,9 @@ import { aside, button, muted, time } from "./widgets.js";
  * @param {Relay} relay
  * @param {(note: NostrEvent) => Promise<string | undefined>} standIn What to call a note that must not be shown.
  * @param {OpenNote} openNote
+ * @param {boolean} isPrivate Whether the notes are those of a private topic.
  */
-export function embeddedNotes(relay, standIn, openNote) {
+export function embeddedNotes(relay, standIn, openNote, isPrivate) {
 	/** @type {Map<string, ((note: NostrEvent, standIn?: string) => void)[]>} Read together, in one request. */
 	const pending = new Map();
 
@@ -51,7 +52,7 @@ export function embeddedNotes(relay, standIn, openNote) {
 						? muted(`${verb} ${name}`)
 						: [
 								h("div", { class: "byline" }, person(note.pubkey), aside(time(note.created_at))),
-								bodyOf(note, openNote),
+								bodyOf(note, openNote, isPrivate),
 								button("Open", () => openNote(id), { about: "the embedded note", style: "link" }),
 							],
 				),

@@ -110,7 +110,11 @@ export function view(context) {
 			["Author", "Text", "Held by", ""],
 			lines.map((entry) => [
 				[person(entry.event.pubkey), muted(time(entry.received_at))],
-				[noteText(entry.event.content), entry.event.kind !== 1 && muted(`kind ${entry.event.kind}`)],
+				// It may be meant for a private topic, so its pictures stay links.
+				[
+					noteText(entry.event.content, undefined, [], async () => true),
+					entry.event.kind !== 1 && muted(`kind ${entry.event.kind}`),
+				],
 				bdi(entry.reason),
 				row(decide(entry, "Approve"), decide(entry, "Reject")),
 			]),

@@ -64,7 +64,7 @@ export function behindWarning(event, body) {
 
 /**
  * An event's title and text.
- * @type {(event: NostrEvent, openNote?: OpenNote, isPrivate?: boolean, attached?: () => Child) => Child}
+ * @type {(event: NostrEvent, openNote?: OpenNote, isPrivate?: Privacy, attached?: () => Child) => Child}
  */
 export function bodyOf(event, openNote, isPrivate, attached) {
 	const title = event.kind !== NOTE && tagValue(event.tags, "title");
@@ -80,8 +80,9 @@ export function noteItem(event, { above, below, attached, openNote, isPrivate, h
 	const { pubkey, created_at, kind, tags } = event;
 	const author = hasAuthorLink ? link(`timeline/${bech32("npub", pubkey)}`, person(pubkey)) : person(pubkey);
 
-	// Outside of its topic, a private note is recognized by being protected (NIP-70).
-	const hasPrivateFiles = isPrivate ?? tags.some(([name]) => name === "-");
+	// Outside of its topic, a protected note (NIP-70) counts as private without asking.
+	const isProtected = tags.some(([name]) => name === "-");
+	const hasPrivateFiles = typeof isPrivate === "boolean" ? isPrivate : isProtected || isPrivate;
 	return h(
 		"li",
 		{ class: "note" },

@@ -185,6 +185,8 @@ interface Mutes {
 	people: Set<string>;
 	isMuted: (event: NostrEvent) => boolean;
 }
+/** Whether a note is private, or a function that asks the gateway. */
+type Privacy = boolean | (() => Promise<boolean>);
 interface NoteParts {
 	above?: Child;
 	below?: Child;
@@ -192,7 +194,7 @@ interface NoteParts {
 	attached?: () => Child;
 	hasAuthorLink?: boolean;
 	openNote?: OpenNote;
-	isPrivate?: boolean;
+	isPrivate?: Privacy;
 	/** The content of a repost is not shown. */
 	hasText?: boolean;
 }

@@ -1,6 +1,7 @@
 //! Writes a backup each day, and deletes the oldest of these (`storage.daily_backups`).
 //!
-//! The files are the whole state: a backup is due while the folder has none with today's date, in UTC.
+//! The files are the whole state: a backup is due while the folder has none with today's date, in UTC. An incomplete one
+//! gets another name, so it is tried again, and its problem returns after a restart.
 
 use std::{
     fs, io,
@@ -34,6 +35,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The name of a daily backup, with a zero for each digit of the date.
 const NAME_PATTERN: &str = "daily-0000-00-00.backup";
+const ENDING: &str = ".backup";
+const INCOMPLETE_ENDING: &str = ".incomplete.backup";
 
 #[derive(Default)]
 pub struct DailyBackups {
@@ -77,7 +80,7 @@ impl DailyBackups {
         }
 
         let (fault, delay) = match back_up(gateway, max_files).await {
-            // What was wrong with today's backup still is.
+            // An old backup that could not be deleted is still there.
             Ok(false) => return CHECK_INTERVAL,
             Ok(true) => (None, CHECK_INTERVAL),
             Err(Fault::NoSpace { needed, available }) => {
@@ -111,8 +114,9 @@ async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> 
     }
 
     // The command verifies the file before that gets its name. What it lacks may be in the earlier ones.
-    let written = write(gateway, file).await?;
+    let written = write(gateway, file.clone()).await?;
     if let Some(flaw) = flaw_of(&written) {
+        tokio::fs::rename(file, folder.join(incomplete(&name))).await?;
         let why = format!("it is incomplete, so the earlier ones are kept: {flaw}");
         return Err(CommandError::failed(why).into());
     }
@@ -141,7 +145,13 @@ fn name_at(unix_seconds: u64) -> String {
     format!("daily-{}.backup", time.split(' ').next().unwrap_or_default())
 }
 
+/// The name of a day's backup if that is incomplete.
+fn incomplete(name: &str) -> String {
+    name.replace(ENDING, INCOMPLETE_ENDING)
+}
+
 fn is_daily(name: &str) -> bool {
+    let name = name.replace(INCOMPLETE_ENDING, ENDING);
     let fits = |(found, wanted): (u8, u8)| match wanted {
         b'0' => found.is_ascii_digit(),
         _ => found == wanted,
@@ -181,8 +191,13 @@ pub fn count_daily_files(folder: &Path) -> io::Result<u64> {
     Ok(files_until(folder, &name_at(unix_now()))?.len() as u64)
 }
 
-/// Keeps so many daily backups up to today's. Blocks.
+/// Keeps so many daily backups up to today's, which is complete. Blocks.
 fn prune(folder: &Path, today: &str, max_files: u64) -> io::Result<()> {
+    let earlier_attempt = folder.join(incomplete(today));
+    if earlier_attempt.is_file() {
+        fs::remove_file(earlier_attempt)?;
+    }
+
     let mut excess = files_until(folder, today)?
         .into_iter()
         .skip(usize::try_from(max_files).unwrap_or(usize::MAX));
@@ -211,7 +226,8 @@ mod tests {
         let today = name_at(1_800_000_000);
         let cases = [
             (today.as_str(), true),
-            ("daily-2027-01-14.backup", true),
+            ("daily-2027-01-14.incomplete.backup", true),
+            ("daily-2027-01-13.backup", true),
             ("daily-2027-01-02.backup", false),
             ("daily-2025-12-31.backup", false),
             ("daily-2031-01-01.backup", true),
@@ -219,6 +235,8 @@ mod tests {
             ("daily-2020-01-01.backup.keep", true),
             ("daily-2020-01-01 copy.backup", true),
             ("daily-last-go-od.backup", true),
+            ("daily-2027-01-15.incomplete.backup", false),
+            ("daily-2027-01-01.incomplete.backup", false),
         ];
         let folder = tempfile::tempdir().unwrap();
         for (name, _) in cases {
@@ -226,7 +244,7 @@ mod tests {
         }
         fs::create_dir(folder.path().join("daily-2020-02-02.backup")).unwrap();
 
-        prune(folder.path(), &today, 2).unwrap();
+        prune(folder.path(), &today, 3).unwrap();
         assert_eq!(today, "daily-2027-01-15.backup");
         for (name, stays) in cases {
             assert_eq!(folder.path().join(name).exists(), stays, "{name}");

@@ -54,6 +54,7 @@ pub async fn a_daily_backup_waits_for_space() -> [Ended; 1] {
 pub async fn a_daily_backup_with_unreadable_secrets_displaces_none() -> [Ended; 1] {
     let gateway = GatewayBuilder::new(GATEWAY, "A").set("secrets", "store", "'file'").start().await;
     let folder = gateway.data_dir().join("backups");
+    let secrets = fs::read(gateway.data_dir().join("secrets.age")).unwrap();
     fs::create_dir(&folder).unwrap();
     fs::write(folder.join(EARLIER), "").unwrap();
     fs::write(gateway.data_dir().join("secrets.age"), "damaged").unwrap();
@@ -62,8 +63,17 @@ pub async fn a_daily_backup_with_unreadable_secrets_displaces_none() -> [Ended; 
     let words = "the earlier ones are kept";
     let mut problem = listed(&gateway, ProblemCode::BackupFailed, "", words).await;
     back_up_elsewhere(&mut problem, &gateway).await;
-    assert!(folder.join(EARLIER).exists());
+    let names = names_in(&folder);
+    assert!(names[0] == EARLIER && names[1].ends_with(".incomplete.backup"), "{names:?}");
 
-    run(&gateway, "config set storage.daily_backups 0").await;
-    [problem.ends_first(&gateway).await]
+    // Today's backup is still due. A reload saves the hour until the next attempt.
+    fs::write(gateway.data_dir().join("secrets.age"), secrets).unwrap();
+    run(&gateway, "config reload").await;
+    let ended = problem.ends(&gateway).await;
+    let names = names_in(&folder);
+    assert!(
+        names.len() == 1 && names[0] != EARLIER && !names[0].contains("incomplete"),
+        "{names:?}"
+    );
+    [ended]
 }

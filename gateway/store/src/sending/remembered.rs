@@ -314,8 +314,12 @@ pub(crate) fn apply_scopes(
     lift_rejections(connection, changed, |plugin| !unchanged.contains(&plugin))?;
 
     let sql = "DELETE FROM kept_back WHERE number <= (SELECT max(number) FROM kept_back) - ?1 \
-               AND cause ISNULL AND place NOT GLOB ' *'";
-    connection.execute(sql, [MAX_WITH_PEERS])?;
+               AND cause ISNULL AND place NOT GLOB ' *' RETURNING plugin";
+    let dropped: BTreeSet<String> = connection
+        .prepare(sql)?
+        .query_map([MAX_WITH_PEERS], |row| row.get(0))?
+        .collect::<Result<_, _>>()?;
+    dropped.iter().try_for_each(|plugin| mark_forgotten(connection, plugin))?;
     Ok(kept)
 }
 

@@ -151,3 +151,24 @@ async fn a_stream_with_context_owes_answers_to_what_it_selects_or_has_received()
     }
     store.close().await;
 }
+
+/// What a stream fetches again without this plugin must then be kept back by its time.
+#[tokio::test]
+async fn a_plugin_is_marked_when_a_change_of_rules_drops_one_of_its_rejections() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir).await;
+    let rejections = "INSERT INTO kept_back (number, item, place, plugin) \
+        VALUES (1, randomblob(32), '', 'early'), (100001, randomblob(32), '', 'late')";
+    store.change(move |connection| connection.execute(rejections, [])).await.unwrap();
+
+    let scopes = ["early", "late"].map(|plugin| (plugin.to_owned(), String::new()));
+    let blocking = store.clone();
+    tasks::blocking(move || blocking.set_rules_fingerprint(7, scopes.into()))
+        .await
+        .unwrap()
+        .unwrap();
+
+    let sql = "SELECT name FROM state WHERE name GLOB 'forgotten/*'";
+    let marked: Vec<String> = store.select(sql, (), |row| row.get(0)).await.unwrap();
+    assert_eq!(marked, ["forgotten/early"]);
+}

@@ -150,7 +150,14 @@ impl Command for TopicConfirm {
             discards_newer: self.discard_newer,
         };
         gateway.gossip()?.membership().confirm(&self.name, decision).await?;
-        members.after_change(gateway, &remove).await
+        let members = members.after_change(gateway, &remove).await?;
+
+        // No confirmation outranks the proof of a newer list.
+        if members.list.is_outdated {
+            let why = "your choices are saved, but these members are not the newest, so the pause goes on";
+            return Err(CommandError::failed(format!("{why}:\n{}", members.text().trim_end())));
+        }
+        Ok(members)
     }
 
     fn audit(&self, _: Option<&Members>) -> Audited {
@@ -162,12 +169,6 @@ impl Command for TopicConfirm {
     }
 
     fn text(&self, reply: &Members) -> String {
-        if reply.list.is_outdated {
-            return format!(
-                "these members are not the newest, so the pause goes on:\n{}",
-                reply.text()
-            );
-        }
         format!("going on with these members:\n{}", reply.text())
     }
 }

@@ -126,8 +126,8 @@ async fn a_confirmed_admin_with_proof_of_a_newer_epoch_signs_nothing_until_it_ha
     move_to_new_machine(&mut ada, &file).await;
 
     let mut ada = ada.restart().await;
-    let said = run(&ada, "topic confirm den").await;
-    assert!(said.contains("the pause goes on") && said.contains("--discard-newer"), "{said}");
+    let confirmed = ada.command(&["topic", "confirm", "den"]).await;
+    confirmed.assert_fails(1, &["the pause goes on", "--discard-newer"]);
     for verb in ["rotate", "invite"] {
         ada.command(&["topic", verb, "den"]).await.assert_fails(1, &["--discard-newer"]);
     }

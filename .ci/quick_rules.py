@@ -73,6 +73,7 @@ RULES = [
     Rule("docs/guide/plugin.md", steps="guides authoring"),
     Rule("docs/guide/*", steps="guides", packages="nostr-gateway"),
     Rule("docs/reference/*", packages="nostr-gateway"),
+    Rule("docs/spec/sharing.md", packages="nostr-gateway-pipeline"),
     Rule("docs/spec/*", packages="nostr-gateway-protocol"),
     Rule("docs/* *.md justfile"),
     Rule("*", steps="*", packages="*", modules="*"),

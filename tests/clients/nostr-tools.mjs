@@ -9,7 +9,7 @@ import { useWebSocketImplementation as useInRelay } from "nostr-tools/relay";
 import { WebSocket } from "ws";
 import { check, gateway, ids, Inbox, now, refusal, silence, soon, topicUrl, url, within } from "./harness.mjs";
 
-// With Node's own it does not reconnect; see docs/known-issues.md.
+// With Node's own it does not reconnect; see docs/reference/clients.md#limits-of-clients.
 useInPool(WebSocket);
 useInRelay(WebSocket);
 

@@ -20,8 +20,8 @@ section! {
         /// written.
         listen: OneOrMany<SocketAddr> = OneOrMany::One(SocketAddr::from(([127, 0, 0, 1], 4869))),
             WordOrTexts(&[], checks::address);
-        /// Address and port that `nostr-gateway phone on` opens. It serves only owners, and only from private
-        /// networks, so `[access]` need not be set.
+        /// Address and port that `nostr-gateway phone on` opens. It serves only owners and guests, and only from
+        /// private networks, so `[access]` need not be set.
         phone_listen: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 4871)), Text(checks::address);
         /// Addresses and ports for tunnels and reverse proxies, like `["127.0.0.1:4872"]`. Their clients are
         /// never local, so `[access]` must be set.
@@ -164,8 +164,8 @@ section! {
 }
 
 section! {
-    /// Limits for clients on other machines. An IPv6 /64 counts as one address. Beyond a limit the answer
-    /// is `rate-limited: ...`; a client that gets more than 100 of these in a minute is disconnected.
+    /// Limits for web pages and clients on other machines. An IPv6 /64 counts as one address. Beyond a limit
+    /// the answer is `rate-limited: ...`; a client that gets more than 100 of these in a minute is disconnected.
     RatesConfig ["rates"] {
         /// Connections per address; 0 is unlimited. Further ones get HTTP status 429.
         connections_per_ip: u32 = 100, Number(0, 100_000);

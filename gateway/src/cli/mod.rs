@@ -336,8 +336,9 @@ pub enum ConfigCommand {
     /// Reload the configuration in the running gateway and show the result
     ///
     /// This also happens on SIGHUP, and automatically when the file changes. [[upstream]], [[route]], [outbox],
-    /// topics.join, topics.default and topics.tagged_also_default take effect at once, everything else after
-    /// a restart. A configuration that was read from a pipe cannot be reloaded.
+    /// topics.join, topics.default, topics.tagged_also_default, relay.name, relay.page_pictures and
+    /// storage.daily_backups take effect at once, everything else after a restart. A configuration that was
+    /// read from a pipe cannot be reloaded.
     Reload(Output),
 }
 

@@ -145,7 +145,12 @@ fn explain(error: OrderError) -> String {
         OrderError::BadAuth(auth) => {
             auth.challenges.into_iter().find_map(|challenge| challenge.error)
         }
-        OrderError::BadOrder(order) | OrderError::ProcessingTimeout(order) => order.error,
+        OrderError::BadOrder(order) => order.error,
+        // The server has kept trying to validate the name.
+        OrderError::TooManyAttemptsAuth(_) => None,
+        OrderError::ProcessingTimeout(_) => {
+            return "the ACME server has not issued the certificate in time".to_owned();
+        }
         OrderError::Acme(AcmeError::HttpRequest(error)) => {
             return explain_request(&error);
         }
@@ -202,7 +207,12 @@ mod tests {
         let error = OrderError::BadOrder(from_value(order).unwrap());
         assert_eq!(explain(error), format!("{advice} (timeout)"));
 
+        assert_eq!(explain(OrderError::TooManyAttemptsAuth("relay.example".to_owned())), advice);
+
         // The port is not the cause of other errors.
+        let order = json!({"status": "processing", "authorizations": [], "finalize": ""});
+        let slow = explain(OrderError::ProcessingTimeout(from_value(order).unwrap()));
+        assert_eq!(slow, "the ACME server has not issued the certificate in time");
         let other = explain(OrderError::Acme(AcmeError::NoTlsAlpn01Challenge));
         assert_eq!(other, "acme error: no tls-alpn-01 challenge found");
     }

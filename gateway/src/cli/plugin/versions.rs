@@ -45,10 +45,10 @@ pub struct AddArgs {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = capability)]
     grant: Vec<Capability>,
     /// Replace the installed plugin with this id. Keeps its [config], your choices, your files in its folder
-    /// data, and a program's own files. `plugin rollback` undoes it
+    /// data, and a program's own files. `plugin rollback` returns to the previous version
     #[arg(long)]
     replace: bool,
-    /// With --replace, use the [config] of the new version
+    /// With --replace, use the [config] of the new version. A rollback does not bring yours back
     #[arg(long, requires = "replace")]
     reset_config: bool,
     /// Only log what it would do; see `plugin log`. A version that is live stays, and this one runs beside it as

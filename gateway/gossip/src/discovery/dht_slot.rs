@@ -4,6 +4,10 @@
 //! and of equal ones the first, so one write with the highest number blocks a slot for good. Gateways then
 //! move to ever larger sets of spare slots, where they meet by chance: blocking a set takes a write to each
 //! of its slots, meeting in it only about the square root of that.
+//!
+//! Gateways need one round to meet in level 1, about two in level 2, and more in the higher levels. Blocking all levels
+//! takes 19 writes a second. libtorrent accepts only five packets a second from one address, but that does not stop an
+//! attacker: the limit is per DHT node, and the slots are spread over many nodes.
 
 use std::time::Duration;
 

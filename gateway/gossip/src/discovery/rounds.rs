@@ -1,5 +1,13 @@
 //! Decides when a topic searches for neighbors, and which peers it joins. It uses neither clock nor network,
 //! so that the simulator makes the same decisions.
+//!
+//! What a round does depends on the number of neighbors:
+//!
+//! - Without any, each round reads the DHT. Rounds are frequent at first, and get rarer while nothing changes.
+//! - With a few, the topic keeps searching. After a time without a change, only some rounds read the DHT.
+//! - With enough, only the elected members read it, so that a large swarm does not flood the DHT.
+//!
+//! Neighbors that are all silent count as none. `dht_slot.rs` decides which records a round writes.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -4,7 +4,8 @@
 //! none of them, and most wants are for context that no member has. So these tasks wait for the head that this module
 //! releases. A lone event is released at once. While events keep coming, the delay doubles up to [`MAX_DELAY`].
 //!
-//! Every entry is released within that time, so [`Urgency`] changes only how soon a neighbor learns of it.
+//! Every entry is released within that time, so [`Urgency`] changes only how soon a neighbor learns of it. Old events
+//! are urgent, so context that was found passes each further hop at once, and so does the want for its own context.
 
 use std::{sync::Arc, time::Duration};
 

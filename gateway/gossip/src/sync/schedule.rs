@@ -3,6 +3,17 @@
 //!
 //! A *deep* reconciliation covers the whole topic, any other only the last [`RECENT_S`] seconds. Periodic rounds
 //! go to one neighbor in turn, and one of them per hour is deep.
+//!
+//! | Cause | With | Covers |
+//! |---|---|---|
+//! | a new neighbor, or its hint | that neighbor | all |
+//! | `topic sync` | all neighbors | all |
+//! | an ended refusal | all neighbors | at least the time of the refused events |
+//! | a periodic round | the neighbor whose turn it is | recent; all once an hour, and once after missed gossip |
+//! | missed gossip, or more announcements than can be fetched | all neighbors | recent |
+//! | a reconciliation has brought only recent events | the other neighbors | recent |
+//!
+//! Old events cause hints instead: at once if a reconciliation has brought them, and otherwise within the interval.
 
 use std::{
     collections::{BTreeMap, HashSet},

@@ -1,7 +1,8 @@
 //! The known members of one public topic: what each has answered, and when it is asked next.
 //!
 //! Two counters say what a member owes. The version counts the changes of the wanted authors (see `wanted.rs`). The pass
-//! counts the crawls, in each of which every member names its neighbors again. Passes get rarer as the table ages.
+//! counts the crawls, in each of which every member names its neighbors again. Passes get rarer as the table ages:
+//! they come after about 10 seconds, 90 seconds, 14 minutes and 2 hours, and then every 12 hours.
 
 #[cfg(test)]
 mod tests;

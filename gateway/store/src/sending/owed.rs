@@ -1,5 +1,8 @@
 //! Tells from the saved state which stored events have yet to leave. It needs no running gateway, so limits, restores
 //! and previews can ask it.
+//!
+//! In doubt, an event counts as owed. So this may count an event that gossip has just delivered, or a profile that no
+//! stream needs.
 
 use std::{collections::HashSet, sync::Arc};
 

@@ -1,5 +1,9 @@
 //! Reads time again that was complete, because events reach relays late: an outbox delivers them when its
-//! laptop is back online. The same goes for the time whose events a lifted rule has kept away. Always by page, so that the relay learns no local id.
+//! laptop is back online. The same goes for the time whose events a lifted rule has kept away, and for live events
+//! that a read budget may have withheld. Always by page, so that the relay learns no local id.
+//!
+//! A look-back follows the backfill of what was missed. A complete reconciliation makes it needless.
+//! `docs/reference/bridging.md#late-events` has the schedule.
 
 use nostr_gateway_pipeline::{
     Span, StoreError,

@@ -1,4 +1,12 @@
 //! Starts the passes of a session, and decides how deep each one goes.
+//!
+//! Passes find the context that the subscriptions have missed:
+//!
+//! - Each session asks for the new context of recent notes, with a short overlap. After a reconnect, and daily, the
+//!   overlap is that of a look-back.
+//! - At the start, and daily, a pass also asks for the new answers to all older notes, within the quota for looking
+//!   back.
+//! - After a rule is lifted, it asks for the context of all notes, from the earliest event that the rule has kept away.
 
 use std::{
     collections::{HashMap, HashSet},

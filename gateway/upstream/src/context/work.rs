@@ -1,4 +1,7 @@
 //! Requests the context of new and of stored notes, and saves progress as long as every response is complete.
+//!
+//! After a failure, the session goes on with its other requests. The next session then repeats all requests since
+//! progress was last saved.
 
 use std::{
     collections::{BTreeSet, HashSet},

@@ -1,5 +1,8 @@
 //! Decides when the relays that are not open are visited. Has no I/O. Times are Unix seconds, because a laptop
 //! sleeps.
+//!
+//! A relay is visited after each start, then daily, and when it gets a new author. The notes of all relays come first,
+//! then context, and then deletions.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 

@@ -2,6 +2,8 @@
 //!
 //! Nothing waits until the relay objects. Then there is a pause, and after it a least interval between messages,
 //! which shrinks with each answer. Secondary work also keeps to an [`Allowance`] from the start.
+//!
+//! The owners' events go first, then requests for live events, then requests for history.
 
 use std::{collections::BTreeMap, time::Duration};
 

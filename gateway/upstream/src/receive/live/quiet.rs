@@ -1,5 +1,13 @@
 //! Tests subscriptions that bring no events. A quiet relay looks like one that has dropped the subscription, or that
 //! ignores its filter.
+//!
+//! The test asks the subscription's own filters for an event of the quiet time. If there is one, or the relay refuses,
+//! the stream subscribes again and fetches what it has missed. Otherwise it replaces the subscription, because the
+//! newest stored events of the new one show late events that were missed. Other late ones wait for the daily look-back.
+//!
+//! If a broad filter has never returned an event, the test asks for matching events in another shape: by the ids of
+//! public events that are stored here, or by kind. If the relay has one, it ignores the filter. The stream is then not
+//! live, and forgets its progress.
 
 use std::{mem, sync::Arc, time::Duration};
 

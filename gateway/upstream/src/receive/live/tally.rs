@@ -1,5 +1,9 @@
 //! Compares the live events of a subscription with the relay's count of them. A read budget leaves out a live event
 //! that does not fit, and the events after it make the subscription look fine.
+//!
+//! The first count covers the events that were created since the last one. A second count, by id, shows how many of
+//! the received events the relay still has. If the first is higher, or fails, the stream looks back at that time. Its
+//! saved progress waits for these counts. Live context is not counted, because each new session requests it again.
 
 use std::{
     collections::{BTreeSet, HashMap},

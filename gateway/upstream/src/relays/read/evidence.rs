@@ -4,6 +4,12 @@
 //! that. Otherwise a probe asks for events that the relay is known to have, once for a whole [`Batch`] of answers.
 //! An answer that ends with its [marker](super::markers) needs neither, unless the gateway has read very much.
 //! Nor does one with as many events as the relay has [counted](super::counts).
+//!
+//! Events are submitted at once. Only the saved progress waits for the evidence.
+//!
+//! The evidence has a limit. Another device at this address may have used nearly all of a read budget. An answer that
+//! lacks a long event then looks as if the relay had no such event, and only a count tells the two apart. Where there
+//! is none, a later look-back, reconciliation or `sync` fetches the event.
 
 use std::{sync::Arc, time::Duration};
 

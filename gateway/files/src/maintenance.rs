@@ -1,4 +1,7 @@
 //! Applies the rule to the files whose facts have changed, and deletes or evicts what must go.
+//!
+//! The folder can have files that the database does not list, as after the database was lost. Such a file is neither
+//! served, counted nor deleted. It enters a topic if an owner's note names it there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

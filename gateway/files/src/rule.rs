@@ -1,4 +1,8 @@
 //! The one rule that says why a file is kept. It has no I/O and no clock.
+//!
+//! An expected note is one that waits for a review or a job, or that a restore or a repair has lost. It keeps a file as
+//! a stored note does, so that the file is still here when the note returns. But it does not make the file readable,
+//! and no file is fetched for it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -118,8 +118,8 @@ impl TopicPersistence {
         &self.peers
     }
 
-    /// Durably saves a state that follows the saved state `before`. As `docs/spec/private-topics.md` requires,
-    /// there is never a roster on disk without its secret.
+    /// Durably saves a state that follows the saved state `before`. The secret store and the database cannot be
+    /// written atomically, so this takes three steps. There is then never a roster on disk without its secret.
     pub async fn save(&self, epochs: &Epochs, before: &Epochs) -> Result<(), PrivateTopicError> {
         let over = epochs.secret_state_over(before);
         self.save_secrets(&over).await?;

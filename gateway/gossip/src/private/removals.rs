@@ -1,5 +1,9 @@
 //! Keeps the events of removed members from spreading. An unconfirmed gateway fetches from members that may have
 //! been removed, so it takes those events out of the topic when it hears of the removal.
+//!
+//! All that a member has delivered is taken out if it is removed while this gateway is unconfirmed, or by the decision
+//! that confirms it. If it hears of a removal later, it takes out only what was delivered since the day before that
+//! removal. The events then wait for the operator's review, and reconciliation treats them as missing.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,4 +1,9 @@
 //! Cuts a parcel into pieces at the same places as the previous one, so that a small change rewrites few of them.
+//!
+//! A new parcel is cut into as many large pieces as it fills, and then into small ones. In later letters, each piece
+//! ends at the same byte of the same record. So a deletion shortens only the pieces that had the event. Further events
+//! only add small pieces, until these fill a large one. The whole parcel is cut again if half of the pieces are empty,
+//! or if the slots run out.
 
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;

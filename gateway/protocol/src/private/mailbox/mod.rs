@@ -12,6 +12,17 @@
 //!    events.
 //! 5. The member's next letter has the receipt, and the backlog is empty.
 //!
+//! What always holds:
+//!
+//! - No confirmation overrides a signed proof of a newer epoch. A box counts as empty only after a complete answer.
+//! - What a relay has returned stays readable, wherever the writer is stopped, and through a pause or a farewell. That
+//!   ends when the event is collected, deleted or expired, when its reader is removed, banned or gone, or when one of
+//!   the two turns its mailbox off. The exceptions are a lost exclusion, and a full box (`topic_log.rs`).
+//! - A further event or a deletion costs a few writes, however full the box is (`layout.rs`).
+//! - Two members that know each other's cards find each other at any relay that both name.
+//! - No relay is contacted before the operator has turned the mailbox on.
+//! - Mail says what a direct connection says: names, readers, a farewell, and that the reader was removed.
+//!
 //! The caller calls [`Mailbox::update`] before anything else, and saves [`Mailbox::saved`] when it has changed.
 
 mod backoff;

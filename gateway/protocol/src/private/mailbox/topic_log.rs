@@ -1,4 +1,10 @@
 //! The stored events of a topic, which of them another member lacks, and which of these fit into its box.
+//!
+//! Receipts make mail complete, whatever the reader refuses. The reader's inventory keeps mail small when there is no
+//! useful receipt: after a restore, for a new member, and when the reader has got events from another member.
+//!
+//! Only a long hand-over, or older events that the reader has lost, can displace events from a full box. The displaced
+//! events then count as not sent.
 
 use std::collections::BTreeSet;
 

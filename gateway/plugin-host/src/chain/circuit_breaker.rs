@@ -11,7 +11,7 @@ use std::{
 use nostr_gateway_sys::backoff::doubled;
 use parking_lot::Mutex;
 
-/// Pause after the second consecutive failure; it doubles with each further one. A single failure causes no
+/// Pause after the second consecutive slow failure; it doubles with each further one. A single failure causes no
 /// pause: creating an instance takes microseconds, and the event that caused the failure is gone.
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
@@ -23,7 +23,8 @@ const MAX_QUARANTINE: Duration = Duration::from_secs(600);
 /// How long the other threads wait for a trial call. It normally ends earlier; otherwise its thread is gone.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Consecutive failures are slow once they have taken `MAX_WASTED` beyond `CHEAP_FAILURE` each.
+/// Consecutive failures are slow once they have taken `MAX_WASTED` beyond `CHEAP_FAILURE` each. For example, failures
+/// of 30 ms become slow after about 250 in a row. A timeout counts as `MAX_WASTED`, so it is always slow.
 const CHEAP_FAILURE: Duration = Duration::from_millis(10);
 pub const MAX_WASTED: Duration = Duration::from_secs(5);
 const DEFAULT_SLOW_FAILURES: u32 = 10;

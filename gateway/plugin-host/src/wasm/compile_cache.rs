@@ -3,6 +3,11 @@
 //! A compiled component is machine code that runs with the gateway's own permissions. So only files that this user's
 //! gateway or commands wrote are loaded: each is private to its owner and has an HMAC over its name and content, with a
 //! key that never leaves the directory.
+//!
+//! There are two caches. The gateway uses the one in the data directory, and so do `plugin add` and the other commands
+//! of its user. `plugin test`, `check` and `pack`, and the commands of another user, write to the one in the user's
+//! cache directory. A command also reads the other cache, if that belongs to the same user. So a service compiles again
+//! what root has installed.
 
 #![allow(unsafe_code, reason = "only what this gateway compiled itself is deserialized")]
 

@@ -190,7 +190,7 @@ impl Package {
     /// Puts it into shadow mode, in which its verdicts are only logged.
     ///
     /// # Errors
-    /// When it is no event filter.
+    /// When the changed manifest is invalid, for example because the id of the shadow is too long.
     pub fn make_shadow(&mut self, place: ShadowPlace) -> Result<(), InstallError> {
         let mut new: DocumentMut = self.text.parse().unwrap_or_default();
         new["dry_run"] = value(true);

@@ -1,4 +1,6 @@
-//! Learns which clients are caches, and which users write with the others. Times are Unix seconds.
+//! Learns which clients are caches, which users write with the others, and which programs use private topics.
+//!
+//! These facts are saved, and expire unless they are seen again. Times are Unix seconds.
 
 use std::collections::HashMap;
 

@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use nostr_gateway_pipeline::event::refusals::{Cause, Refusal, Source};
 use nostr_gateway_protocol::PublicKey;
 
-/// Sporadic refusals per minute. At the total rate, 100,000 of them span 13 hours.
+/// The first refusals of a minute count as sporadic, up to these numbers: with the same author, source and cause; with
+/// the same source and cause; and in all. At the total rate, 100,000 of them span 13 hours.
 const MAX_PER_AUTHOR: usize = 10;
 const MAX_PER_SOURCE: usize = 30;
 const MAX_TOTAL: usize = 120;

@@ -38,7 +38,8 @@ impl Store {
         self.query(|connection| Ok(saved_owners(connection)?)).await
     }
 
-    /// Identifies each change of access that this database has seen.
+    /// Identifies each change of access that this database has seen, by a random number. A database that has all
+    /// numbers of a backup is a later state of it, so a right that it lacks was removed.
     pub async fn access_versions(&self) -> Result<BTreeSet<i64>, StoreError> {
         let versions = self.select("SELECT version FROM access_versions", (), |row| row.get(0));
         Ok(versions.await?.into_iter().collect())

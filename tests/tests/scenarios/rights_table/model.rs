@@ -168,7 +168,7 @@ impl Case {
         self.is(ListedKey) || self.is(AllowedKey) || self.role == ListedOwner
     }
 
-    /// spec/connections.md, "Local clients".
+    /// docs/reference/access.md#local-clients
     fn is_local(self) -> bool {
         self.listener == Program || (self.listener == Page && self.is(TrustedOrigin))
     }

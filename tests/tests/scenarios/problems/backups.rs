@@ -63,8 +63,11 @@ pub async fn a_daily_backup_with_unreadable_secrets_displaces_none() -> [Ended; 
     let words = "the earlier ones are kept";
     let mut problem = listed(&gateway, ProblemCode::BackupFailed, "", words).await;
     back_up_elsewhere(&mut problem, &gateway).await;
+
+    // Each reload starts an attempt, and the edited file causes a second reload. So its files may be there too.
     let names = names_in(&folder);
-    assert!(names[0] == EARLIER && names[1].ends_with(".incomplete.backup"), "{names:?}");
+    assert!(names.iter().any(|name| name == EARLIER), "{names:?}");
+    assert!(names.iter().any(|name| name.ends_with(".incomplete.backup")), "{names:?}");
 
     // Today's backup is still due. A reload saves the hour until the next attempt.
     fs::write(gateway.data_dir().join("secrets.age"), secrets).unwrap();

@@ -1,9 +1,9 @@
 //! Scenes with daily backups that are skipped or incomplete.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
 use nostr_gateway::pipeline::problems::ProblemCode;
-use nostr_gateway_tests::{Gateway, GatewayBuilder};
+use nostr_gateway_tests::{Gateway, GatewayBuilder, poll_until};
 
 use super::support::{Ended, Listed, listed, run};
 use crate::{GATEWAY, full_disk::SmallDisk};
@@ -64,10 +64,13 @@ pub async fn a_daily_backup_with_unreadable_secrets_displaces_none() -> [Ended; 
     let mut problem = listed(&gateway, ProblemCode::BackupFailed, "", words).await;
     back_up_elsewhere(&mut problem, &gateway).await;
 
-    // Each reload starts an attempt, and the edited file causes a second reload. So its files may be there too.
-    let names = names_in(&folder);
-    assert!(names.iter().any(|name| name == EARLIER), "{names:?}");
-    assert!(names.iter().any(|name| name.ends_with(".incomplete.backup")), "{names:?}");
+    // Each reload starts an attempt, and the edited file causes a second reload. Its file is there until it ends.
+    let names = poll_until("no attempt is in flight", Duration::from_secs(60), async || {
+        let names = names_in(&folder);
+        (names.len() <= 2).then_some(names)
+    })
+    .await;
+    assert!(names[0] == EARLIER && names[1].ends_with(".incomplete.backup"), "{names:?}");
 
     // Today's backup is still due. A reload saves the hour until the next attempt.
     fs::write(gateway.data_dir().join("secrets.age"), secrets).unwrap();

@@ -72,7 +72,7 @@ pub(super) async fn backup(gateway: &Arc<Gateway>, role: Role) -> Result<Value, 
     role.require(Role::Operator)?;
     let folder = backup::create_folder(&gateway.data_dir).await?;
     let file = folder.join(format!("gateway-{}.backup", unix_now()));
-    execute(gateway, Box::new(Backup { file, with_key: false, sources: Default::default() })).await
+    execute(gateway, Box::new(Backup::to(file))).await
 }
 
 /// A reply with progress becomes `{"done": …, "lines": […], "total": …}`.

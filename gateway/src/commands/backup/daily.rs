@@ -3,12 +3,7 @@
 //! The files are the whole state: a backup is due while the folder has none with today's date, in UTC. An incomplete one
 //! gets another name, so it is tried again, and its problem returns after a restart.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -114,9 +109,9 @@ async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> 
     }
 
     // The command verifies the file before that gets its name. What it lacks may be in the earlier ones.
-    let written = write(gateway, file.clone()).await?;
+    let backup = Backup { if_incomplete: Some(folder.join(incomplete(&name))), ..Backup::to(file) };
+    let written = write(gateway, backup).await?;
     if let Some(flaw) = flaw_of(&written) {
-        tokio::fs::rename(file, folder.join(incomplete(&name))).await?;
         let why = format!("it is incomplete, so the earlier ones are kept: {flaw}");
         return Err(CommandError::failed(why).into());
     }
@@ -127,9 +122,9 @@ async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> 
     Ok(true)
 }
 
-async fn write(gateway: &Arc<Gateway>, file: PathBuf) -> Result<Written, CommandError> {
-    let backup = Box::new(Backup { file, with_key: false, sources: Default::default() });
-    let done = backup.execute(gateway.clone(), Actor::Schedule).await.finish(drop).await?;
+async fn write(gateway: &Arc<Gateway>, backup: Backup) -> Result<Written, CommandError> {
+    let done =
+        Box::new(backup).execute(gateway.clone(), Actor::Schedule).await.finish(drop).await?;
     serde_json::from_value(done).map_err(CommandError::failed)
 }
 

@@ -69,6 +69,17 @@ pub struct Backup {
     #[arg(skip)]
     #[serde(skip)]
     pub sources: Sources,
+    /// Another name in the same folder, for a backup that lacks a shared file or usable secrets. It replaces that file.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub if_incomplete: Option<PathBuf>,
+}
+
+impl Backup {
+    /// Without the key.
+    pub fn to(file: PathBuf) -> Self {
+        Self { file, with_key: false, sources: Sources::default(), if_incomplete: None }
+    }
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -122,7 +133,7 @@ impl Command for Backup {
     async fn run(&self, gateway: &Context) -> Result<Written, CommandError> {
         let steps = gateway.begin(self);
         let data_dir = gateway.data_dir.clone();
-        let Self { file, with_key, sources } = self.clone();
+        let Self { file, with_key, sources, if_incomplete } = self.clone();
         let lost_files = gateway.lost_files().await;
 
         let (sources, secrets_fault) = match &gateway.running {
@@ -145,9 +156,19 @@ impl Command for Backup {
                 let names = Vec::from_iter(files.iter().map(|file| file.name.clone()));
                 Ok((files, (names, added)))
             };
-            backup::write(&data_dir, &file, others, |bytes, of| steps.offer(Copied { bytes, of }))
+            let progress = |bytes, of| steps.offer(Copied { bytes, of });
+            let (draft, (names, added)) = backup::write(&data_dir, &file, others, progress)?;
+
+            // The name is chosen first, so that no crash leaves an incomplete backup under that of a good one.
+            let secrets_fault = secrets_fault.filter(|_| !added.has_exported_secrets);
+            let is_complete = secrets_fault.is_none() && draft.copied.damaged_files.is_empty();
+            let (copied, file) = match if_incomplete {
+                Some(other) if !is_complete => (draft.replace(&other)?, other),
+                _ => (draft.publish(&file)?, file),
+            };
+            Ok((copied, file, names, added.left_out, secrets_fault))
         };
-        let (copied, (mut names, added)) =
+        let (copied, file, mut names, left_out, secrets_fault) =
             tasks::blocking(write).await?.map_err(|error| match error {
                 BackupError::Exists(_) | BackupError::Folder(_) | BackupError::Busy(_) => {
                     CommandError::refused(error)
@@ -171,7 +192,7 @@ impl Command for Backup {
             _ if has("keyring.json") => Secrets::InKeyring,
             _ => Secrets::None,
         };
-        let (file, plugin_files) = (self.file.display().to_string(), plugins.len() as u64);
+        let (file, plugin_files) = (file.display().to_string(), plugins.len() as u64);
         Ok(Written {
             file,
             bytes: copied.bytes,
@@ -181,18 +202,16 @@ impl Command for Backup {
             topic_files: copied.topic_files,
             damaged_files: copied.damaged_files,
             secrets,
-            secrets_fault: if added.has_exported_secrets { None } else { secrets_fault },
+            secrets_fault,
             has_configuration,
-            left_out: added.left_out,
+            left_out,
             lost_files,
         })
     }
 
-    fn audit(&self, _: Option<&Written>) -> Audited {
-        Some((
-            Self::NAME,
-            json!({ "file": self.file.to_string_lossy(), "with_key": self.with_key }),
-        ))
+    fn audit(&self, written: Option<&Written>) -> Audited {
+        let file = written.map_or(self.file.to_string_lossy(), |written| (&written.file).into());
+        Some((Self::NAME, json!({ "file": file, "with_key": self.with_key })))
     }
 
     fn text(&self, reply: &Written) -> String {

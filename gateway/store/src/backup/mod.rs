@@ -88,10 +88,56 @@ pub enum BackupError {
     GivenUp,
 }
 
-/// Writes a backup of the database as it is now. Commits continue meanwhile and are not included; only the
-/// write-ahead log grows until the end. `others` is called after the copy and returns the files to include.
-/// Only the owner can read the backup. It appears under its name when it is complete, has passed the check of
-/// a restore, and is synced to disk. Blocks.
+/// A backup that has passed the check of a restore and is synced to disk, but has no name yet. It is deleted when
+/// this is dropped.
+#[must_use]
+pub struct Draft {
+    pub copied: Copied,
+    partial: PartialFile,
+}
+
+impl Draft {
+    /// Gives it its name, in the folder that it was written in. Blocks.
+    ///
+    /// # Errors
+    /// When the file exists or cannot be written.
+    pub fn publish(self, file: &Path) -> Result<Copied, BackupError> {
+        self.name(file, publish)
+    }
+
+    /// Like [`Self::publish`], but it takes the place of a file with that name.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn replace(self, file: &Path) -> Result<Copied, BackupError> {
+        self.name(file, |draft, file| draft.persist(file).map_err(|refused| refused.error))
+    }
+
+    fn name(
+        self,
+        file: &Path,
+        rename: fn(TempPath, &Path) -> io::Result<()>,
+    ) -> Result<Copied, BackupError> {
+        let named =
+            rename(self.partial.path, file).and_then(|()| sqlite::flush_folder(folder_of(file)));
+        named.map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => BackupError::Exists(file.to_owned()),
+            _ => BackupError::Write { path: file.to_owned(), error },
+        })?;
+        Ok(self.copied)
+    }
+}
+
+fn folder_of(file: &Path) -> &Path {
+    match file.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        _ => Path::new("."),
+    }
+}
+
+/// Writes a backup of the database as it is now, next to `file`. Commits continue meanwhile and are not included; only
+/// the write-ahead log grows until the end. `others` is called after the copy and returns the files to include.
+/// Only the owner can read the backup. Blocks.
 ///
 /// # Errors
 /// When the file exists or cannot be written, the database is damaged, or `progress`, which gets numbers of
@@ -101,7 +147,7 @@ pub fn write<N>(
     file: &Path,
     others: impl FnOnce() -> Result<(Vec<BackupFile>, N), BackupError>,
     mut progress: impl FnMut(u64, u64) -> ControlFlow<()>,
-) -> Result<(Copied, N), BackupError> {
+) -> Result<(Draft, N), BackupError> {
     let unwritten = |error| BackupError::Write { path: file.to_owned(), error };
     let uncopied = |error: rusqlite::Error| {
         if damage::is_corruption(&error) {
@@ -118,11 +164,7 @@ pub fn write<N>(
     if let Some(taken) = names.find(|path| fs::symlink_metadata(path).is_ok()) {
         return Err(BackupError::Exists(taken));
     }
-    let directory = match file.parent() {
-        Some(parent) if parent != Path::new("") => parent,
-        _ => Path::new("."),
-    };
-    let draft = PartialFile::begin(data_dir, directory, file)?;
+    let draft = PartialFile::begin(data_dir, folder_of(file), file)?;
     let source = open::reader(&data_dir.join("gateway.db")).map_err(uncopied)?;
     let mut copy = sqlite::open_draft(&draft.path).map_err(uncopied)?;
     let mut size = 0;
@@ -160,12 +202,8 @@ pub fn write<N>(
     copy.close().map_err(|(_, error)| uncopied(error))?;
     sqlite::flush(&draft.file).map_err(unwritten)?;
     let bytes = draft.file.metadata().map_err(unwritten)?.len();
-    publish(draft.path, file).map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => BackupError::Exists(file.to_owned()),
-        _ => unwritten(error),
-    })?;
-    sqlite::flush_folder(directory).map_err(unwritten)?;
-    Ok((Copied { events, bytes, topic_files, damaged_files }, extra))
+    let copied = Copied { events, bytes, topic_files, damaged_files };
+    Ok((Draft { copied, partial: draft }, extra))
 }
 
 /// Gives the finished file its name without replacing another one.
@@ -385,7 +423,7 @@ mod tests {
             let others = || -> Result<_, BackupError> { panic!("nothing is copied") };
             let written =
                 write::<()>(place.path(), &file, others, |_, _| ControlFlow::Continue(()));
-            let refused = written.unwrap_err().to_string();
+            let refused = written.map(drop).unwrap_err().to_string();
             assert!(refused.contains(&format!("{taken} already exists")), "{refused}");
             assert_eq!(names(place.path()), [taken]);
             fs::remove_file(place.path().join(taken)).unwrap();

@@ -230,7 +230,8 @@ async fn damage_is_reported_skipped_in_the_log_and_never_backed_up() {
     assert!(unreadable >= u64::from(lost));
 
     let (file, others) = (dir.path().join("backup"), || Ok((Vec::new(), ())));
-    let written = backup::write(dir.path(), &file, others, |_, _| ControlFlow::Continue(()));
+    let written =
+        backup::write(dir.path(), &file, others, |_, _| ControlFlow::Continue(())).map(drop);
     assert!(matches!(written, Err(backup::BackupError::DamagedSource(_))), "{written:?}");
     assert!(!file.exists());
     store.close().await;
@@ -304,7 +305,8 @@ async fn a_changed_event_is_never_backed_up() {
     let database = Connection::open(dir.path().join("gateway.db")).unwrap();
     database.execute("UPDATE events SET json = replace(json, 'word', 'ward')", []).unwrap();
     let (file, others) = (dir.path().join("backup"), || Ok((Vec::new(), ())));
-    let written = backup::write(dir.path(), &file, others, |_, _| ControlFlow::Continue(()));
+    let written =
+        backup::write(dir.path(), &file, others, |_, _| ControlFlow::Continue(())).map(drop);
     assert!(matches!(written, Err(backup::BackupError::DamagedSource(_))), "{written:?}");
 }
 
@@ -386,7 +388,8 @@ async fn backup_restore_and_repair_verify_files() {
     sql(&dir.path().join("gateway.db"), &rows);
 
     let (file, go_on) = (dir.path().join("backup"), |_: u64, _: u64| ControlFlow::Continue(()));
-    let (copied, ()) = backup::write(dir.path(), &file, || Ok((Vec::new(), ())), go_on).unwrap();
+    let (draft, ()) = backup::write(dir.path(), &file, || Ok((Vec::new(), ())), go_on).unwrap();
+    let copied = draft.publish(&file).unwrap();
     assert_eq!(copied.damaged_files, [damaged.as_str()]);
     assert_eq!(backup::unpack(&file, restored.path(), go_on).unwrap().1, 2);
     assert!(fs::read(restored.path().join("files").join(sound)).unwrap() == large);

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use nostr_gateway::pipeline::problems::ProblemCode;
+use nostr_gateway::{pipeline::problems::ProblemCode, protocol::input::date_text};
 use nostr_gateway_tests::{Gateway, GatewayBuilder, poll_until};
 
 use super::support::{Ended, Listed, listed, run};
@@ -81,5 +81,34 @@ pub async fn a_daily_backup_with_unreadable_secrets_displaces_none() -> [Ended; 
         names.len() == 1 && names[0] != EARLIER && !names[0].contains("incomplete"),
         "{names:?}"
     );
+    [ended]
+}
+
+/// A folder is in the way of its own name, which stands for a crash at the last step.
+pub async fn an_incomplete_daily_backup_never_has_the_name_of_a_good_one() -> [Ended; 1] {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").set("secrets", "store", "'file'").start().await;
+    let folder = gateway.data_dir().join("backups");
+    let now = nostr_sdk::Timestamp::now().as_secs();
+    for time in [now, now + 86_400] {
+        let name = format!("daily-{}.incomplete.backup", &date_text(time)[..10]);
+        fs::create_dir_all(folder.join(name)).unwrap();
+    }
+    let secrets = fs::read(gateway.data_dir().join("secrets.age")).unwrap();
+    fs::write(gateway.data_dir().join("secrets.age"), "damaged").unwrap();
+    let good_ones = || {
+        let mut names = names_in(&folder);
+        names.retain(|name| name.starts_with("daily") && !name.contains("incomplete"));
+        names.len()
+    };
+
+    run(&gateway, "config set storage.daily_backups 1").await;
+    let mut problem = listed(&gateway, ProblemCode::BackupFailed, "", "no good daily backup").await;
+    back_up_elsewhere(&mut problem, &gateway).await;
+    assert_eq!(good_ones(), 0);
+
+    fs::write(gateway.data_dir().join("secrets.age"), secrets).unwrap();
+    run(&gateway, "config reload").await;
+    let ended = problem.ends(&gateway).await;
+    assert_eq!(good_ones(), 1);
     [ended]
 }

@@ -47,6 +47,7 @@ table! {
     #[ignore = "needs root"]
     backups::a_daily_backup_waits_for_space => BackupFailed;
     backups::a_daily_backup_with_unreadable_secrets_displaces_none => BackupFailed;
+    backups::an_incomplete_daily_backup_never_has_the_name_of_a_good_one => BackupFailed;
 
     #[ignore = "needs faketime"]
     machine::a_wrong_clock_is_set => ClockWrong;

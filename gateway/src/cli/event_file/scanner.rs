@@ -2,7 +2,7 @@
 //!
 //! A JSON parser would need a valid document, and stop at the first damaged line. This only follows strings and
 //! brackets, and recognizes events by their keys. The caller parses and verifies them. Outside of objects and
-//! protocol messages nothing is tracked, so arrays, commas and prefixes of log lines need no rules.
+//! protocol messages only the end of a list is tracked, so commas and prefixes of log lines need no rules.
 
 use std::{
     collections::VecDeque,
@@ -105,6 +105,8 @@ pub struct Scanner {
     lines: u64,
     line_start: u64,
     content: LineContent,
+    /// A list of objects has begun, outside of all containers, and has not ended.
+    is_in_list: bool,
     /// The text is itself the content of a string.
     is_quoted: bool,
     /// Report `{"event": …}` as a whole, because it describes a case of a plugin test.
@@ -123,6 +125,7 @@ impl Scanner {
             lines,
             line_start: offset,
             content: LineContent::Nothing,
+            is_in_list: false,
             is_quoted: false,
             keeps_test_cases: false,
             records: VecDeque::new(),
@@ -164,6 +167,10 @@ impl Scanner {
     pub fn step(&mut self) -> bool {
         self.window.mark = self.open.first().map_or(self.offset(), |outer| outer.start);
         let Some(&byte) = self.window.peek(1).first() else {
+            // A file that was cut between two events has no other sign of it.
+            if mem::take(&mut self.is_in_list) && self.open.is_empty() {
+                self.report("the list of events is cut off");
+            }
             self.abandon();
             if self.offset() > self.line_start {
                 self.end_line();
@@ -209,6 +216,14 @@ impl Scanner {
         let is_verb =
             |verb: &&str| inner[1..].split(|byte| *byte == b'"').next() == Some(verb.as_bytes());
         match (byte, inner) {
+            (b'[', [b'{', ..]) => self.is_in_list = true,
+            (b']', _) => self.is_in_list = false,
+            _ => {}
+        }
+
+        match (byte, inner) {
+            // One zero may separate records. More are a part of the file that was never written, or is lost.
+            (0, [0, ..]) => return self.skip_zeros(),
             (b'{', [] | [b'"' | b'}', ..]) => return self.begin(true, false),
             (b'[', [b'"', ..]) if OTHER_MESSAGES.iter().any(is_verb) => {
                 return self.begin(false, true);
@@ -233,6 +248,19 @@ impl Scanner {
             _ => self.content = LineContent::Text,
         }
         self.window.consume(1);
+    }
+
+    fn skip_zeros(&mut self) {
+        self.report("zero bytes in place of events");
+        self.content = LineContent::Understood;
+        while matches!(self.window.peek(1), [0, ..]) {
+            self.window.consume(1);
+        }
+    }
+
+    /// Records damage in the current line.
+    fn report(&mut self, damage: &'static str) {
+        self.records.push_back(Record { line: self.lines + 1, json: Err(damage), is_event: false });
     }
 
     fn skip_comment(&mut self) {

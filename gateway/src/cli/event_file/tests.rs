@@ -59,6 +59,7 @@ fn every_layout_gives_the_same_events() {
         format!("{},\"parent\":{b}}}\n{b}", &a[..a.len() - 1]),
         format!("```json\n{a}\n{b}\n```"),
         format!("{a}{b}"),
+        format!("{a}\0{b}"),
         format!("{a},\n{b},\n"),
         format!("[{a},{b}]"),
         format!("[\n{a},\n{b},\n]\n"),
@@ -113,6 +114,20 @@ fn a_truncated_line_is_reported_and_costs_no_other_event() {
         let mut found = found(format!("{b}\n{}\n{b}\n{b}\n", &a[..length]));
         found.sort();
         assert_eq!(found, ["2", b, b, b], "{}", &a[..length]);
+    }
+}
+
+#[test]
+fn events_that_are_missing_as_a_whole_are_reported() {
+    let [a, b] = &events();
+    let zeros = "\0".repeat(4_096);
+    for (text, expected) in [
+        (format!("{a}\n{zeros}{b}\n"), [a, "2", b]),
+        (format!("{a}\n{b}\n{zeros}"), [a, b, "3"]),
+        (format!("[\n{a},\n{b},\n"), [a, b, "4"]),
+        (format!("const data = [{a},{b}"), [a, b, "1"]),
+    ] {
+        assert_eq!(found(&*text), expected, "{text}");
     }
 }
 

@@ -73,7 +73,9 @@ impl Placing<'_> {
             routing.private.contains(topic)
                 && client.is_none_or(|viewer| viewer.may_read_topic(topic))
         };
-        topics.retain(|topic| may_enter && may_use(topic));
+        // The readers of a topic do not get its direct messages, so they must not get the answers either.
+        let names_message = targets.clone().any(|target| target.audience == Audience::Parties);
+        topics.retain(|topic| may_enter && !names_message && may_use(topic));
         Some(match topics.as_slice() {
             [topic] => {
                 let is_usual = way.topics == topics && routing.private.is_for_replicas(topic);

@@ -97,7 +97,7 @@ impl Related {
 }
 
 fn makes_answers_private(target: &Placement) -> bool {
-    matches!(target.audience, Audience::Private | Audience::Isolated) && !target.is_from_relay
+    target.audience.is_private() && !target.is_from_relay
 }
 
 /// Whether some clients must not learn of this event by an answer.

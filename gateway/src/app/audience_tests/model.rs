@@ -112,12 +112,14 @@ pub fn after(
     let target =
         answered.filter(|to| to.level == Public && !is_duplicate && matches!(way, Root(..)));
     let inherited = PUBLIC.into_iter().filter(|t| target.is_some_and(|to| to.topics.contains(t)));
-    let answered = answered.filter(|to| to.level == Private && !to.is_from_relay && !is_public);
+    let answered = answered
+        .filter(|to| matches!(to.level, Private | Parties) && !to.is_from_relay && !is_public);
     let (level, topics): (_, BTreeSet<_>) = match answered {
         _ if kind == Message => (Parties, named.into_iter().collect()),
         Some(to) if may_answer && kind != Draft => {
             let writer = known.and_then(|known| known.writer).filter(|c| *c != Client::Program);
-            let may_enter = way != Release || writer.is_none() || writer == to.writer;
+            let may_enter =
+                to.level == Private && (way != Release || writer.is_none() || writer == to.writer);
             let usable =
                 to.topics.iter().filter(|t| may_enter && client.is_none_or(|c| c.may_use(t)));
             let usable: BTreeSet<_> = usable.copied().collect();

@@ -52,7 +52,7 @@ impl Store {
             }
             if may_be_private {
                 if related.present.is_none() {
-                    related.present = unstored_private(&snapshot, memory, &event.id)?;
+                    related.present = unstored_private(&snapshot, &event.id)?;
                 }
                 add_answered(&snapshot, memory, event, &mut related)?;
                 related.is_for_room = private_events::is_for_room(&snapshot, event)?;
@@ -103,14 +103,10 @@ fn stored(
     row.map(|row| audience::placement_of(connection, row)).transpose()
 }
 
-/// The placement of a private event that was removed, or that waits for its review.
-fn unstored_private(
-    connection: &Connection,
-    memory: &MemoryIndex,
-    id: &EventId,
-) -> rusqlite::Result<Option<Placement>> {
+/// The placement of a private event that was refused or removed, or that waits for its review.
+fn unstored_private(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<Placement>> {
     let mut found = review_queue::placement_of(connection, id)?;
-    if found.is_none() && memory.ids.may_contain(prefix(&id.0)) {
+    if found.is_none() {
         found = discarded::former_placement(connection, id)?;
     }
     if found.is_none() {
@@ -183,9 +179,7 @@ fn add_answered(
             (Some(row), _) if audience::of_row(connection, row)?.is_private() => {
                 answered.push(audience::placement_of(connection, row)?);
             }
-            (None, Reference::Id(id)) => {
-                answered.extend(unstored_private(connection, memory, &id)?)
-            }
+            (None, Reference::Id(id)) => answered.extend(unstored_private(connection, &id)?),
             (None, Reference::Address(at)) => {
                 let key = removed_private::address_key(&at.author, at.kind, &at.identifier);
                 answered.extend(removed_private::find(connection, &key)?);

@@ -6,7 +6,7 @@ use nostr_gateway_pipeline::{
     refetch::retry::StreamRetry,
     traits::store::review::{PendingReview, Queued, ReviewQueue, Waiting},
 };
-use nostr_gateway_protocol::{EventId, Filter};
+use nostr_gateway_protocol::{Event, EventId, Filter};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{
@@ -97,18 +97,24 @@ pub(crate) fn remove_deleted(
     changed: &ChangeTracker,
     id: &EventId,
 ) -> rusqlite::Result<bool> {
+    let Some(event) = remove_unstored(connection, id)? else { return Ok(false) };
+    discarded::add_removed(connection, &event)?;
+    discarded::end_hold(connection, changed, id)?;
+    Ok(true)
+}
+
+/// Removes an event that will not be stored. If it is private, answers to it stay so.
+fn remove_unstored(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<Event>> {
     let mut delete =
         connection.prepare_cached("DELETE FROM review_queue WHERE id = ?1 RETURNING *")?;
     let Some(PendingReview { event, placement, .. }) = delete.query_row([id.0], read).optional()?
     else {
-        return Ok(false);
+        return Ok(None);
     };
-    discarded::add_removed(connection, &event)?;
-    discarded::end_hold(connection, changed, id)?;
     if placement.audience == Audience::Private && !placement.is_from_relay {
         removed_private::add_keys(connection, [*id], &placement)?;
     }
-    Ok(true)
+    Ok(Some(event))
 }
 
 /// Returns whether the event is in the queue now.
@@ -346,10 +352,8 @@ impl ReviewQueue for Store {
     }
 
     fn dismiss(&self, id: EventId) -> BoxFuture<'_, Result<bool, StoreError>> {
-        self.change(move |connection| {
-            connection.execute("DELETE FROM review_queue WHERE id = ?1", [id.0])
-        })
-        .map_ok(|count| count > 0)
-        .boxed()
+        self.change(move |connection| Ok(usize::from(remove_unstored(connection, &id)?.is_some())))
+            .map_ok(|count| count > 0)
+            .boxed()
     }
 }

@@ -197,6 +197,31 @@ async fn an_approved_answer_still_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_answer_to_a_private_note_that_was_refused_here_stays_private() {
+    let gateway = admin_on(with_fixed_ports(with_plugin("").default_sharing("town"))).await;
+    let member = machine("member").start().await;
+    admit(&gateway, &member, "member").await;
+
+    let (refused, rejected) =
+        (post(&member, "get this").await, note(&Keys::generate(), "hold this"));
+    run(&gateway, "topic sync den").await;
+    RawClient::connect(&gateway.topic_url("den"))
+        .await
+        .publish_rejected(&rejected, "blocked")
+        .await;
+    run(&gateway, &format!("review reject {}", rejected.id)).await;
+
+    let author = Keys::generate();
+    let answers =
+        [refused, rejected].map(|to| event(&author, 6, "", &[&["e", &to.id.to_hex()]], now()));
+    let mut client = RawClient::connect_as(&gateway.url(), &[&author]).await;
+    for answer in &answers {
+        client.publish_accepted(answer).await;
+    }
+    becomes(&gateway, &answers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_target_or_share_ends_the_wait() {
     let (gateway, writer) = Writer::start_as_admin().await;
     run(&gateway, "topic join cats").await;

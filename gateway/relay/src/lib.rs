@@ -57,8 +57,8 @@ use std::{
 };
 
 use nostr_gateway_pipeline::{
-    EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, QueryPolicy, Rights,
-    RootPublisher, SiteRequests, Viewer, VisitHandler,
+    EventReader, Ingest, JoinedTopics, Moderation, Owners, PrivateTopics, QueryPolicy, ReviewQueue,
+    Rights, RootPublisher, SiteRequests, Viewer, VisitHandler,
     metrics::{CauseLabels, Metrics},
     traits::neighbor_queries::SharedLookup,
 };
@@ -90,6 +90,7 @@ pub struct Relay {
     pub root: Arc<dyn RootPublisher>,
     pub owners: Owners,
     pub reader: Arc<dyn EventReader>,
+    pub review_queue: Arc<dyn ReviewQueue>,
     /// Asks neighbors for events that clients miss; `None` if disabled.
     pub lookup: Option<SharedLookup>,
     pub subscriptions: Arc<Subscriptions>,

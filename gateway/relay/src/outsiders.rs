@@ -4,7 +4,7 @@
 use nostr_gateway_pipeline::{
     Audience, LocalReason, StoreError, rights::Action, traits::store::context::Referenced,
 };
-use nostr_gateway_protocol::{Event, PublicKey, context, kinds};
+use nostr_gateway_protocol::{Event, PublicKey, context, kinds, references::Reference};
 
 use crate::Relay;
 
@@ -43,10 +43,24 @@ impl Relay {
         let targets = self.reader.referenced(context::tagged_targets(event)).await?;
         let mut authors = targets.all().filter(|target| is_no_secret(target)).map(|t| t.author);
         Ok(if event.kind == kinds::DELETION {
-            authors.any(|author| author == event.pubkey)
+            authors.any(|author| author == event.pubkey) || self.names_own_held(event).await?
         } else {
             authors.any(|author| self.is_insider(&author))
         })
+    }
+
+    /// Whether a deletion request names an answer of its author that waits for a review or a job.
+    async fn names_own_held(&self, request: &Event) -> Result<bool, StoreError> {
+        for target in context::tagged_targets(request) {
+            let Reference::Id(id) = target else { continue };
+            let held = self.review_queue.pending(Some(id)).await?.pop();
+            if held.is_some_and(|held| {
+                held.event.pubkey == request.pubkey && !held.placement.audience.is_private()
+            }) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn is_insider(&self, key: &PublicKey) -> bool {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nostr_gateway_tests::{
     Gateway, GatewayBuilder, RawClient, ScriptedRelay,
-    events::{self, event, note, now},
+    events::{event, note, now},
     free_port, poll_until,
     scripted::Script,
 };
@@ -67,78 +67,26 @@ fn vanish(author: &Keys, reason: &str, created_at: u64) -> Event {
     event(author, 62, reason, &[&["relay", "ALL_RELAYS"]], created_at)
 }
 
-/// Events of a new author, and deletion requests for them.
-struct Deletions {
-    targets: [Event; 2],
-    effective: [Event; 2],
-    spared: [Event; 2],
-    ineffective: [Event; 3],
-}
-
-impl Deletions {
-    fn new() -> Self {
-        let author = Keys::generate();
-        let article = |name| event(&author, 30_023, "text", &[&["d", name]], now() - 100);
-        let by_address = |name, created_at| {
-            event(&author, 5, "", &[&["a", &format!("30023:{}:{name}", hex(&author))]], created_at)
-        };
-
-        let targets = [note(&author, "deleted"), article("deleted")];
-        let effective = [deletion(&author, &targets[0]), by_address("deleted", now())];
-        let spared = [note(&author, "of another author"), article("newer")];
-        let ineffective = [
-            deletion(&author, &note(&author, "not stored")),
-            deletion(&Keys::generate(), &spared[0]),
-            by_address("newer", now() - 200),
-        ];
-        Self { targets, effective, spared, ineffective }
-    }
-
-    /// Starts a gateway with the events, and then lists a kind so that deletion requests are not allowed.
-    async fn start_gateway(&self, method: &str, kind: u16) -> Gateway {
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_of_kinds_stop_no_deletion_whether_its_target_comes_before_or_after_it() {
+    for (method, kind) in [("allowkind", 1), ("disallowkind", 5)] {
         let admin = Keys::generate();
-        let gateway =
-            builder(method).set("relay", "admins", &format!("[{:?}]", hex(&admin))).start().await;
-        publish(&gateway, self.targets.iter().chain(&self.spared)).await;
+        let admins = format!("[{:?}]", hex(&admin));
+        let gateway = builder(method).set("relay", "admins", &admins).start().await;
         call(&gateway, &admin, method, json!([kind])).await;
-        gateway
-    }
-
-    async fn assert_only_effective_applied(&self, gateway: &Gateway, method: &str) {
-        for event in self.ineffective.iter().chain(&self.targets) {
-            assert!(!has(gateway, event).await, "stored after {method}: {}", events::json(event));
-        }
-        for event in self.spared.iter().chain(&self.effective) {
-            assert!(has(gateway, event).await, "missing after {method}: {}", events::json(event));
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn lists_of_kinds_stop_only_ineffective_deletions_from_a_client() {
-    for (method, kind) in [("allowkind", 1), ("disallowkind", 5)] {
-        let deletions = Deletions::new();
-        let gateway = deletions.start_gateway(method, kind).await;
-
-        let mut client = connect(&gateway).await;
-        for request in &deletions.ineffective {
-            client.publish_rejected(request, "blocked").await;
-        }
-        publish(&gateway, &deletions.effective).await;
-        deletions.assert_only_effective_applied(&gateway, method).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn lists_of_kinds_stop_only_ineffective_deletions_from_a_neighbor() {
-    for (method, kind) in [("allowkind", 1), ("disallowkind", 5)] {
-        let deletions = Deletions::new();
-        let gateway = deletions.start_gateway(method, kind).await;
         let neighbor = start_neighbor(&gateway).await;
 
-        publish(&neighbor, deletions.ineffective.iter().chain(&deletions.effective)).await;
-        synchronize(&gateway).await;
-        deletions.assert_only_effective_applied(&gateway, method).await;
+        for (source, sender) in [("client", &gateway), ("neighbor", &neighbor)] {
+            let author = Keys::generate();
+            let [before, after] = ["before", "after"].map(|text| note(&author, text));
+            let requests = [&before, &after].map(|target| deletion(&author, target));
+            publish(&gateway, [&before]).await;
+            publish(sender, &requests).await;
+            synchronize(&gateway).await;
+
+            connect(&gateway).await.publish_rejected(&after, "blocked").await;
+            assert!(!has(&gateway, &before).await, "{method}, from a {source}");
+        }
     }
 }
 

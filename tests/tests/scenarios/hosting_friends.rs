@@ -169,3 +169,28 @@ async fn an_approval_makes_no_visitor_a_local_user() {
     client.publish_accepted(&later).await;
     assert_eq!(budget_of(&gateway, &later), Some("remote"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outsider_deletes_its_own_answer_while_that_is_held() {
+    let (friend, outsider) = (Keys::generate(), Keys::generate());
+    let gateway = with_plugin("")
+        .default_sharing("town")
+        .set("relay", "url", &format!("'{URL}'"))
+        .set("relay", "proxy_listen", "['127.0.0.1:0']")
+        .set("access", "read", "'open'")
+        .set("access", "write", "'list'")
+        .set("access", "pubkeys", &format!("[{:?}]", npub(&friend)))
+        .set("access", "open_to_replies", "true")
+        .start()
+        .await;
+    let note = events::note(&friend, "a question");
+    visitor_as(&gateway, &friend).await.publish_accepted(&note).await;
+    let reply =
+        events::event(&outsider, 1, "hold this", &[&["e", &note.id.to_hex()]], events::now());
+    let mut client = visitor(&gateway).await;
+    client.publish_rejected(&reply, "blocked").await;
+
+    client.publish_rejected(&answer(&Keys::generate(), 5, &reply), "auth-required").await;
+    client.publish_accepted(&answer(&outsider, 5, &reply)).await;
+    assert!(!run(&gateway, "review list").await.contains(&reply.id.to_hex()));
+}

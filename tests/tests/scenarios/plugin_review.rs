@@ -195,3 +195,17 @@ async fn plugins_get_events_by_id_and_the_real_age_of_keys() {
         assert_eq!(ask(format!("{lookup} x")).await, r#"Err("invalid")"#);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_approval_that_retention_refuses_leaves_the_event_in_the_queue() {
+    let mut gateway = with_plugin("").start().await;
+    let old = events::event(&Keys::generate(), 1, "hold this", &[], events::now() - 7_200);
+    let id = hold(&mut RawClient::connect(&gateway.topic_url("town")).await, &old).await;
+    gateway.interrupt().await;
+    gateway.configure(|builder| builder.table("[[retention]]\nmax_age_s = 3600"));
+    let gateway = gateway.restart().await;
+
+    let approval = gateway.command(&["review", "approve", &id]).await;
+    assert!((approval.stdout + &approval.stderr).contains("too old"));
+    assert_eq!(queue(&gateway).await, [id]);
+}

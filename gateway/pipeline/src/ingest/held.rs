@@ -104,6 +104,7 @@ impl Ingest {
             return Ok(Outcome::Refused(Cause::Routing, reason));
         }
         let id = event.id;
+        let is_by_operator = waiting.is_none();
         // An event that has waited for a job stays in its budget, but its delivery is not metered again.
         let admitted = waiting.and_then(|waiting| waiting.account).map(|account| Admission {
             account: Ok(self.budgets.account_for(&event.pubkey, account)),
@@ -111,7 +112,10 @@ impl Ingest {
         });
         let candidate = Candidate { event, origin, target: Target::Approved(placement) };
         let (outcome, _) = self.submit_with(candidate, None, admitted, None).await;
-        if outcome.is_settled() {
+
+        // The operator wants this event, and can approve it again with other limits.
+        let is_limited = matches!(outcome, Outcome::Refused(Cause::Retention | Cause::Budget, _));
+        if outcome.is_settled() && !(is_by_operator && is_limited) {
             queue.end_approved(id).await?;
         }
         Ok(outcome)

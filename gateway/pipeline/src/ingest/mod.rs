@@ -115,7 +115,12 @@ impl Ingest {
 
     /// Whether the operator's rules currently refuse an event.
     pub fn is_banned(&self, event: &Event) -> bool {
-        self.moderation.refusal(event).is_some() || self.moderation.refusal_of_kind(event).is_some()
+        self.moderation.refusal(event).is_some()
+    }
+
+    /// Whether the event stays local unless its sender names a topic, because it is personal or for a group.
+    pub fn keeps_local(&self, event: &Event) -> bool {
+        self.routing.local_reason(event).is_some()
     }
 
     /// The handle for recording events that are refused before they are submitted.

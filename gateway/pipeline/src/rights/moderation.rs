@@ -216,7 +216,7 @@ impl Moderation {
     /// Why the event is refused whatever its origin, or `None`. Requests to vanish are accepted even from
     /// banned authors, because they remove more from the store than they add (NIP-62).
     pub fn refusal(&self, event: &Event) -> Option<Reason> {
-        // Only a worker knows whether a request deletes a stored event, which no list of kinds stops.
+        // No list of kinds stops a request: its target may be stored, be held for review, or arrive later.
         let is_exempt_kind = kinds::is_request(event.kind);
         self.ban_of(event)
             .or_else(|| if is_exempt_kind { None } else { self.refusal_of_kind(event) })
@@ -239,7 +239,7 @@ impl Moderation {
     }
 
     /// Why the lists of kinds refuse the event, or `None`.
-    pub(crate) fn refusal_of_kind(&self, event: &Event) -> Option<Reason> {
+    fn refusal_of_kind(&self, event: &Event) -> Option<Reason> {
         let rules = self.rules.load();
         let is_listed =
             rules.allowed_kinds.is_empty() || rules.allowed_kinds.contains_key(&event.kind);

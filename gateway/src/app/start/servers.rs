@@ -128,6 +128,7 @@ impl Startup<'_> {
             name: Box::new(move || reload.in_effect().relay.name.clone()),
             limits: Limits::from(&config.limits),
             ingest,
+            review_queue: store.clone(),
             reader: store,
             subscriptions,
             topics: joined,

@@ -97,16 +97,6 @@ pub(super) fn check(
     let mut related = shared.writer.related(&event, &way.origin).map_err(read_failure)?;
     related.present = related.present.or(recent);
 
-    // A list of kinds stops only a new deletion request that deletes nothing here.
-    if event.kind == kinds::DELETION
-        && related.obsoleted.is_empty()
-        && related.present.is_none()
-        && way.target.copy().is_none()
-        && let Some(reason) = shared.moderation.refusal_of_kind(&event)
-    {
-        return Err(Answer::refuse_verified(Cause::Ban, reason));
-    }
-
     if viewer.is_some() && matches!(way.target, Target::Routed(_)) && !kinds::is_request(event.kind)
     {
         related.context_of = context_topics(&event, way, shared).map_err(read_failure)?;

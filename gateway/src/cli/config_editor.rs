@@ -55,7 +55,7 @@ impl ConfigEditor {
         let session = Session::connect_as(global)?;
         let own = global.sources(Overrides::default());
         if !session.runtime().block_on(session.is_answering()) {
-            return Ok(Self { session, sources: global.stopped_sources(), is_live: false });
+            return Ok(Self { session, sources: global.edited_sources(), is_live: false });
         }
         let GatewaySources { file, flags, variables } = session.ask(&ConfigSources {})?;
         let is_same = own.path().zip(file.as_deref()).is_some_and(|(a, b)| is_same_file(&a, b));

@@ -25,9 +25,21 @@ impl GlobalArgs {
         Sources::of_process(self.config.clone(), self.data_dir.clone(), overrides.into())
     }
 
-    /// The sources for a command on the files of a gateway. If the standard file is another gateway's, that of this
-    /// one's last start replaces it.
+    /// The sources for a command on the data of a stopped gateway. They are those of its last start, so that the
+    /// command routes and removes events as the running gateway would.
     pub(super) fn stopped_sources(&self) -> Sources {
+        let own = self.sources(Overrides::default());
+        let Ok((data_dir, _)) = config::data_dir(&own) else { return own };
+
+        let last = own.as_last_started(&data_dir);
+        let is_gone =
+            last.file != own.file && last.file.as_ref().is_some_and(|file| !file.is_file());
+        if is_gone { own } else { last }
+    }
+
+    /// The sources for a command that edits the file of a stopped gateway. If the standard file is another gateway's,
+    /// that of this one's last start replaces it.
+    pub(super) fn edited_sources(&self) -> Sources {
         let own = self.sources(Overrides::default());
         let Ok((data_dir, _)) = config::data_dir(&own) else { return own };
         let last = own.as_last_started(&data_dir).file.filter(|file| file.is_file());

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use nostr_gateway_tests::{ScriptedRelay, scripted::Script};
+use nostr_gateway_tests::{ScriptedRelay, events, scripted::Script};
 use nostr_sdk::Keys;
 
 use super::support::{Home, STANDARD_CONFIG, STANDARD_DATA, finish, stop};
@@ -111,4 +111,27 @@ async fn an_edit_for_a_stopped_gateway_changes_the_file_of_its_last_start() {
 
     // Nor do the limits of the first gateway apply to its events.
     assert!(home.run("retention --dry-run --data-dir second").await.contains("second.toml"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_into_a_stopped_gateway_goes_where_its_last_start_would_route_it() {
+    let private_route =
+        "[[private_topic]]\nname = 'den'\n[[route]]\nfilter = { kinds = [1] }\ntopics = ['den']\n";
+    for (flags, more, topic) in [
+        ("--config own.toml", private_route, "den"),
+        ("--config own.toml --topic cats", "", "cats"),
+    ] {
+        let home = Home::create();
+        let settings = home.write_config("own.toml", "own");
+        fs::write(home.path("own.toml"), settings + more).unwrap();
+        stop(home.start(&format!("run {flags}")).await).await;
+
+        let note = events::note(&Keys::generate(), "diary");
+        fs::write(home.path("note.jsonl"), events::json(&note).to_string()).unwrap();
+        home.run("import note.jsonl").await;
+
+        let id = note.id.to_hex();
+        assert!(home.run(&format!("export --topic {topic}")).await.contains(&id), "{flags}");
+        assert!(!home.try_run("export --topic global").await.stdout.contains(&id), "{flags}");
+    }
 }

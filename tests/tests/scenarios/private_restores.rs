@@ -44,6 +44,29 @@ async fn a_restore_keeps_what_only_moves_forward() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_local_event_that_became_private_after_the_backup_stays_private() {
+    let mut admin = home(None).await;
+    let old = events::event(&Keys::generate(), 1, "old", &[], events::now() - 3_600);
+    let (is_accepted, remark) = RawClient::connect(&admin.url()).await.publish(&old).await;
+    assert!(is_accepted && remark.starts_with("stored here only"), "{remark}");
+    let file = backup(&admin).await;
+
+    // Once a member has confirmed it, the restore does not keep it for being unsent.
+    run(&admin, &format!("share {} --topic den", old.id)).await;
+    let mut member = friend(&admin, "member").await;
+    becomes(&member, std::slice::from_ref(&old)).await;
+    run(&admin, "topic sync den").await;
+    member.interrupt().await;
+    admin.interrupt().await;
+    run(&admin, &format!("restore {file} --force")).await;
+
+    let admin = admin.restart().await;
+    assert_eq!(held(&admin).await, [old.id.to_hex()]);
+    let mut page = RawClient::connect_from_page(&admin.url(), "https://other.example").await;
+    assert_eq!(page.count(&[json!({"ids": [old.id]})]).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn answers_wait_on_a_new_machine_until_it_has_caught_up() {
     let (admin, author) = (home(None).await, Keys::generate());
     let mut lost = friend(&admin, "lost").await;

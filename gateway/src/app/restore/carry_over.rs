@@ -123,7 +123,7 @@ impl Merge<'_> {
         gossip::keep_left_topics(&*topics, &previous_topics, is_public).await?;
         rejoin(self.core).await?;
         let same = self.same_topics(&previous_topics, &topics.private().await?);
-        store.keep_private(private_ids.unwrap_or_default(), &same).await?;
+        self.keep_private(private_ids.unwrap_or_default(), &same).await?;
 
         self.keep_access(is_later_state, &same).await?;
         self.keep_banned_peers().await?;

@@ -5,37 +5,49 @@ mod rows;
 pub mod rules;
 mod sending;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
-use nostr_gateway_pipeline::{PendingReview, StoreError};
-use nostr_gateway_protocol::{EventId, TopicName};
+use nostr_gateway_pipeline::{Audience, PendingReview, StoreError};
+use nostr_gateway_protocol::{Event, EventId, TopicName};
+use parking_lot::Mutex;
 
 pub use aside::{Aside, StoredRequest};
 pub use rows::TableRows;
 pub use sending::{NewerEvents, UnsentEvent, Withholdings};
 
-use crate::{Store, events::event_rows, waiting::review_queue};
+use crate::{
+    Store,
+    events::{audience, event_rows},
+    waiting::review_queue,
+};
 
 impl Store {
     /// Saves [`Aside::private_ids`] with those of their topics that are the `same` here. It applies from the next
-    /// start.
+    /// start. Returns those that are stored here as local events, which the caller must make private again.
     pub async fn keep_private(
         &self,
         mut keys: Vec<(EventId, Vec<TopicName>)>,
         same: &BTreeSet<TopicName>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Vec<(Event, Vec<TopicName>)>, StoreError> {
         keys.iter_mut().for_each(|(_, topics)| topics.retain(|topic| same.contains(topic)));
+        let local = Arc::new(Mutex::new(Vec::new()));
+        let found = local.clone();
         let saved = self.change(move |connection| {
             let mut insert = connection
                 .prepare("INSERT OR IGNORE INTO removed_private (key, topics) VALUES (?1, ?2)")?;
             for (key, topics) in &keys {
-                if event_rows::row_of(connection, key)?.is_none() {
+                let Some(row) = event_rows::row_of(connection, key)? else {
                     insert.execute((key.0, serde_json::json!(topics).to_string()))?;
+                    continue;
+                };
+                if matches!(audience::of_row(connection, row)?, Audience::Local(_)) {
+                    found.lock().push((event_rows::read_event(connection, row)?, topics.clone()));
                 }
             }
             Ok(keys.len())
         });
-        saved.await.map(drop)
+        saved.await?;
+        Ok(std::mem::take(&mut local.lock()))
     }
 
     /// Adds [`Aside::reviews`] to the review queue, also beyond its limits.

@@ -1,4 +1,4 @@
-//! Keeps through a restore: requests to delete, held events, and the files of private topics.
+//! Keeps through a restore: which events are private, requests to delete, held events, and the files of private topics.
 
 use std::{collections::BTreeSet, fs, io, net::Ipv4Addr, path::Path, sync::Arc};
 
@@ -10,7 +10,7 @@ use crate::{
     pipeline::{
         Audience, Candidate, EventWriter, Origin, Placement, Target, traits::files::FOLDER,
     },
-    protocol::{TopicName, hex, kinds},
+    protocol::{EventId, TopicName, hex, kinds},
     store::restore::{Aside, StoredRequest},
 };
 
@@ -41,6 +41,23 @@ impl Merge<'_> {
         filesystem::flush_folder(&restored)?;
         if let Some(rows) = rows {
             self.core.store.keep_files(rows).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps these events private, also those that were still local when the backup was made.
+    pub(super) async fn keep_private(
+        &self,
+        ids: Vec<(EventId, Vec<TopicName>)>,
+        same: &BTreeSet<TopicName>,
+    ) -> anyhow::Result<()> {
+        for (event, topics) in self.core.store.keep_private(ids, same).await? {
+            let target = Target::Approved(Placement::private(topics));
+            let origin = Origin::unknown_client().by_operator();
+            let outcome = self.core.ingest.submit(Candidate { event, origin, target }).await;
+            if let Some(reason) = outcome.refusal() {
+                tracing::warn!("cannot make an event of the backup private again: {reason}");
+            }
         }
         Ok(())
     }

@@ -128,11 +128,25 @@ impl PrivateTopic {
         if epochs.is_member(self.me) {
             self.met.lock().insert(peer);
         }
-        if epochs.is_unconfirmed() && epochs.is_confirmed_by(&self.met.lock()) {
+        if epochs.is_unconfirmed()
+            && self.has_met_admin(&epochs)
+            && epochs.is_confirmed_by(&self.met.lock())
+        {
             let met = self.met.lock().clone();
             self.change(ChangeSource::Report, move |epochs, _| epochs.confirm_by(&met)).await?;
         }
         Ok(())
+    }
+
+    /// Other members may all be gateways of one person who was removed. If the admin is not known, it is among all.
+    fn has_met_admin(&self, epochs: &Epochs) -> bool {
+        let admin = self.keep.details().names.signer.clone();
+        let met = self.met.lock();
+        let mut listed =
+            epochs.roster().into_iter().flat_map(|roster| roster.body().members.keys());
+
+        met.iter().any(|member| member.to_string() == admin)
+            || listed.all(|member| *member == self.me || met.contains(member))
     }
 
     /// Records what a member's mail says about its roster. Unlike a handshake, it confirms no restore.

@@ -80,7 +80,29 @@ async fn leaving_names_the_members_that_have_not_heard_of_a_removal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_members_confirm_a_member_but_not_an_admin() {
+async fn two_removed_gateways_do_not_confirm_a_member() {
+    let mut admin = admin().await;
+    let [mut bob, mut laptop, mut desktop] = members(&admin, ["bob", "laptop", "desktop"]).await;
+    let file = backup(&bob, "").await;
+    move_to_new_machine(&mut bob, &file).await;
+    for gateway in [&mut laptop, &mut desktop] {
+        gateway.interrupt().await;
+    }
+    for name in ["laptop", "desktop"] {
+        run(&admin, &format!("topic remove den {name}")).await;
+    }
+    admin.interrupt().await;
+
+    let (bob, laptop, desktop) = tokio::join!(bob.restart(), laptop.restart(), desktop.restart());
+    for removed in [&laptop, &desktop] {
+        meets(&bob, removed).await;
+    }
+    assert_withheld(&post(&bob, "after the removal").await, &bob, &[&laptop, &desktop]).await;
+    assert!(is_paused(&bob).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_admin_and_a_member_confirm_a_member_but_no_members_an_admin() {
     let mut admin = admin().await;
     let [mut bob, carol] = members(&admin, ["bob", "carol"]).await;
     let file = backup(&bob, "").await;

@@ -81,7 +81,7 @@ impl Mailbox {
             && self.take_report(member, report, now)
             && let Some(progress) = self.saved.progress.get_mut(&member)
         {
-            progress.acknowledge(report);
+            progress.acknowledge(report, now);
         }
         digest != self.saved.cards.digest()
     }

@@ -179,7 +179,7 @@ impl Progress {
 
     /// Advances the receipt after all events that came with a report are settled. Returns whether this gateway
     /// now has all that the member had when it wrote the report.
-    pub fn acknowledge(&mut self, report: &Report) -> bool {
+    pub fn acknowledge(&mut self, report: &Report, now: u64) -> bool {
         let is_newest = self.report.as_ref() == Some(report);
         let fits = report.basis.is_none_or(|basis| self.marks.is_current(basis));
         if !is_newest || !fits || report.end.is_none() {
@@ -189,7 +189,8 @@ impl Progress {
 
         let is_complete = report.end == Some(report.state);
         if is_complete {
-            self.complete_at = Some(report.written_at);
+            // A clock that is ahead must not vouch for the time that follows.
+            self.complete_at = Some(report.written_at.min(now));
         }
         is_complete && report.basis.is_some()
     }

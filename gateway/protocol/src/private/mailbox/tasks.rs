@@ -259,7 +259,7 @@ impl Mailbox {
         if is_settled {
             progress.collected_at = letter.written_at;
             progress.is_collected_whole = true;
-            is_complete = progress.acknowledge(&report);
+            is_complete = progress.acknowledge(&report, now);
         }
         self.update_backlog(letter.member);
         is_complete

@@ -115,6 +115,20 @@ fn the_reader_knows_up_to_when_mail_is_complete() {
 }
 
 #[test]
+fn a_letter_from_a_clock_that_is_ahead_is_complete_only_up_to_its_collection() {
+    let mut world = World::new(4, 2);
+    world.gateways[ADMIN].skew_s = 3 * 3_600;
+    world.write(ADMIN, "hello");
+    world.visit(ADMIN);
+    world.visit(MEMBER);
+    let collected = world.now;
+
+    world.now += 3_600;
+    let complete_until = mail_from(&mut world, MEMBER, ADMIN).complete_until;
+    assert!(complete_until.is_some_and(|until| until <= collected), "{complete_until:?}");
+}
+
+#[test]
 fn an_upgrade_takes_the_records_that_the_earlier_release_has_skipped() {
     let mut world = World::new(6, 2);
     world.write(MEMBER, "goodbye");

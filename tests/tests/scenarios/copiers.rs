@@ -190,10 +190,34 @@ async fn with_isolation_replies_at_the_root_still_enter_the_private_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn topic_create_recommends_isolation_while_it_is_off() {
+async fn creating_and_joining_a_private_topic_recommend_isolation_while_it_is_off() {
     for is_isolated in [false, true] {
-        let output = create(&builder("A", is_isolated).start().await, "family").await;
-        assert_eq!(output.contains(&format!("access.{SETTING}")), !is_isolated, "{output}");
+        let (admin, member) =
+            tokio::join!(builder("A", is_isolated).start(), builder("B", is_isolated).start());
+        let created = create(&admin, "family").await;
+        let invite = admin.command(&["topic", "invite", "family"]).await.stdout;
+        let joined = member.command(&["topic", "join", invite.trim()]).await;
+        joined.assert_success();
+
+        for output in [created, joined.stderr] {
+            assert_eq!(output.contains(&format!("access.{SETTING}")), !is_isolated, "{output}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_says_if_routes_to_a_private_topic_wait_for_the_restart() {
+    for (topic, waits) in [("family", false), ("diary", true)] {
+        let gateway = home(false).await;
+        let tables = format!(
+            "\n[[private_topic]]\nname = '{topic}'\n[[route]]\nfilter = {{ kinds = [30023] }}\ntopics = ['{topic}']\n"
+        );
+        let settings = std::fs::read_to_string(gateway.config_file()).unwrap();
+        std::fs::write(gateway.config_file(), settings + &tables).unwrap();
+
+        let reloaded = gateway.command(&["config", "reload"]).await;
+        let output = reloaded.stdout + &reloaded.stderr;
+        assert_eq!(output.contains("may be published"), waits, "{output}");
     }
 }
 

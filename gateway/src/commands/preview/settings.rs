@@ -17,6 +17,7 @@ const HOW_TO_COUNT: &str = "`nostr-gateway retention --dry-run` counts them";
 pub fn effects(config: &Config, private: &PrivateTopics) -> Vec<String> {
     // A topic that the file has just made private gets nothing until it is.
     let configured = config.private_topic.iter().map(|topic| topic.name.clone());
+    let later = Vec::from_iter(configured.clone().filter(|name| !private.contains(name)));
     let private = &PrivateTopics::with_rights(Rights::default(), configured.chain(private.names()));
 
     let mut lines = Vec::new();
@@ -39,6 +40,14 @@ pub fn effects(config: &Config, private: &PrivateTopics) -> Vec<String> {
         ));
     }
 
+    let mut routed =
+        config.route.iter().flat_map(|route| &route.topics).chain(&config.topics.default);
+    if let Some(topic) = routed.find(|topic| later.contains(topic)) {
+        lines.push(format!(
+            "the routes take effect only after a restart, which makes {topic} private; until then, events go where \
+             they went before, and may be published"
+        ));
+    }
     for (index, route) in config.route.iter().enumerate() {
         let topics = destination(private, &route.topics);
         lines.push(format!("route[{index}] shares {} in {topics}", selection(&route.filter)));

@@ -60,34 +60,43 @@ pub struct Joined {
     /// Those that were chosen by `accept_moderators`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     chosen_moderators: Vec<PublicKey>,
-    /// A private topic was created while `access.isolate_private_topics` is off.
+    /// The topic is private, and `access.isolate_private_topics` is off.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_served_at_root: bool,
 }
 
 impl Joined {
     fn new(gateway: &Context, name: TopicName, joining: Joining) -> Result<Self, CommandError> {
+        let is_private = gateway.private.contains(&name);
+        let is_served_at_root = is_private
+            && !gateway.rights().access().isolate_private_topics
+            && !gateway.private.is_for_replicas(&name);
         Ok(Self {
             url: url(gateway, &name)?,
-            private: Some(gateway.private.contains(&name)),
+            private: Some(is_private),
             name,
             already: joining == Joining::Already,
             suggested_moderators: Vec::new(),
             chosen_moderators: Vec::new(),
-            is_served_at_root: false,
+            is_served_at_root,
         })
     }
 
     /// Who can read the topic.
     fn audience(&self) -> Option<String> {
         let name = &self.name;
-        Some(if self.private? {
+        let audience = if self.private? {
             format!("{name} is private: only gateways with an invite can join it")
         } else {
             format!(
                 "{name} is public: anyone who knows or guesses the name can read all of it, and write"
             )
-        })
+        };
+
+        let warning = "Programs on this machine also get its events at the gateway's plain URL, and one that copies \
+                       that URL may publish them.\nWe recommend serving private topics only at their own URLs. Run \
+                       this, and restart:\n  nostr-gateway config set access.isolate_private_topics true";
+        Some(if self.is_served_at_root { format!("{audience}\n{warning}") } else { audience })
     }
 
     fn text(&self, is_invite: bool) -> String {
@@ -126,19 +135,11 @@ impl Command for TopicCreate {
         } else {
             membership.join(name, JoinSource::Command).await?
         };
-
-        let is_served_at_root = self.private
-            && !gateway.rights().access().isolate_private_topics
-            && !gateway.private.is_for_replicas(&self.name);
-        Ok(Joined { is_served_at_root, ..Joined::new(gateway, self.name.clone(), joining)? })
+        Joined::new(gateway, self.name.clone(), joining)
     }
 
     fn advice(&self, reply: &Joined) -> Option<String> {
-        let text = "Programs on this machine also get its events at the gateway's plain URL, and one that copies \
-                    that URL may publish them.\nWe recommend serving private topics only at their own URLs. Run \
-                    this, and restart:\n  nostr-gateway config set access.isolate_private_topics true";
-        let audience = reply.audience()?;
-        Some(if reply.is_served_at_root { format!("{audience}\n{text}") } else { audience })
+        reply.audience()
     }
 
     fn audit(&self, reply: Option<&Joined>) -> Audited {

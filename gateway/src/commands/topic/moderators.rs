@@ -172,6 +172,9 @@ pub struct Moderators {
     /// The moderators that cannot publish here because of the access rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     cannot_write: Vec<PublicKey>,
+    /// The topic is private.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_private: bool,
 }
 
 impl TopicModerators {
@@ -265,7 +268,15 @@ impl Command for TopicModerators {
         let rights = gateway.rights();
         let cannot_write =
             moderators.iter().filter(|key| !rights.permits(key, Action::Write)).copied().collect();
-        Ok(Moderators { name: self.name.clone(), moderators, changed, problem, cannot_write })
+        let is_private = gateway.private.contains(&self.name);
+        Ok(Moderators {
+            name: self.name.clone(),
+            moderators,
+            changed,
+            problem,
+            cannot_write,
+            is_private,
+        })
     }
 
     fn audit(&self, reply: Option<&Moderators>) -> Audited {
@@ -273,10 +284,16 @@ impl Command for TopicModerators {
     }
 
     fn advice(&self, reply: &Moderators) -> Option<String> {
-        let command = KeptBackCause::Plugin(PLUGIN.to_owned()).command();
-        (reply.changed && !self.remove.is_empty()).then(|| {
-            format!("what they have hidden is shown again, but kept back from relays until you run `{command}`")
-        })
+        let mut lines = Vec::new();
+        if !self.remove.is_empty() {
+            let command = KeptBackCause::Plugin(PLUGIN.to_owned()).command();
+            lines.push(format!("what they have hidden is shown again, but kept back from relays until you run `{command}`"));
+        }
+        if !self.add.is_empty() && reply.is_private {
+            lines.push("the gateway asks its neighbors in public topics for the moderators' events, so these neighbors \
+                 learn the keys, but not the topic".to_owned());
+        }
+        (reply.changed && !lines.is_empty()).then(|| lines.join("\n"))
     }
 
     fn page_role(&self) -> Option<Role> {

@@ -17,10 +17,16 @@ const openTopic =
 		location.hash = topicAddress(name);
 	};
 
+/** @type {(reply: { is_served_at_root?: boolean }) => string} */
+const warningOf = (reply) =>
+	reply.is_served_at_root
+		? " Programs on this machine also get its notes at the plain URL. To stop that, set access.isolate_private_topics."
+		: "";
+
 /** @type {(name: string, isPrivate: boolean, refresh: Refresh, entered?: Entered) => Promise<void>} */
 export async function createTopic(name, isPrivate, refresh, entered = openTopic(refresh)) {
 	const reply = await command("topic_create", { name, private: isPrivate });
-	toast(`${reply.already ? "Already in" : isPrivate ? "Created" : "Joined"} ${reply.name}.`);
+	toast(`${reply.already ? "Already in" : isPrivate ? "Created" : "Joined"} ${reply.name}.${warningOf(reply)}`);
 	if (isPrivate) managedTopics.add(reply.name);
 	await entered(reply);
 }
@@ -36,7 +42,7 @@ export async function joinTopic(topic, refresh, entered = openTopic(refresh)) {
 		const reply = await command("topic_join", { topic, ...fields });
 		const { name, already, suggested_moderators: suggested } = reply;
 		if (/^ngwlink/i.test(topic)) toast(`Connecting to the link's gateway in ${name}.`);
-		else toast(`${already ? "Already in" : "Joined"} ${name}.`);
+		else toast(`${already ? "Already in" : "Joined"} ${name}.${warningOf(reply)}`);
 
 		// Going to a view closes all dialogs.
 		if (suggested) addEventListener("hashchange", () => offerModerators(name, suggested, refresh), { once: true });

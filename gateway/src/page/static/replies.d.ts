@@ -576,6 +576,7 @@ declare namespace Reply {
 	type Moderators = {
 		cannot_write?: Array<PublicKey>;
 		changed: boolean;
+		is_private?: boolean;
 		moderators: Array<PublicKey>;
 		name: TopicName;
 		problem?: string | null;

@@ -45,6 +45,8 @@ pub const HTTP_AUTH: u16 = 27_235;
 pub const MAIL: u16 = 34_869;
 /// Reports (NIP-56) and mute lists (NIP-51), by which moderators decide.
 pub const MODERATION: [u16; 2] = [1_984, 10_000];
+/// The unspent money of a wallet (NIP-60). Such events are regular ones, but current until they are deleted.
+pub const WALLET_TOKEN: u16 = 7_375;
 
 /// A part of a topic's events. Gateways reconcile the parts one by one, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

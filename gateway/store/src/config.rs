@@ -76,8 +76,8 @@ section! {
     #[derive(Default)]
     RetentionConfig [["retention"]] {
         /// The kinds that the rule covers. If empty, all but profiles, follow lists, deletions, requests to
-        /// vanish, relay lists and inbox cards (0, 3, 5, 62, 10002 and 30050), and the reports and mute lists of
-        /// moderators and listed keys.
+        /// vanish, relay lists and inbox cards (0, 3, 5, 62, 10002 and 30050), and the reports, wallets and lists (kinds
+        /// 10000 to 19999) of moderators and listed keys.
         #[serde(default)]
         kinds: Vec<u16>, Numbers(0, 65_535);
         /// The topic that the rule covers; empty for all events.

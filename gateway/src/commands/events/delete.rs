@@ -19,12 +19,9 @@ use crate::{
     },
     pipeline::{EventWriter, Placement, Removal, Role},
     plural::pluralize,
-    protocol::{Event, Filter, PublicKey, TopicName},
+    protocol::{Event, Filter, PublicKey, TopicName, kinds::WALLET_TOKEN},
     tasks,
 };
-
-/// The unspent money of a wallet (NIP-60). Such events are regular ones, but current until they are deleted.
-const WALLET_TOKEN: u16 = 7_375;
 
 /// Events deleted per commit. Other writes wait a few milliseconds for it.
 const CHUNK: usize = 250;

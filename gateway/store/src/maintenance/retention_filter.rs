@@ -3,6 +3,7 @@
 
 use std::{
     collections::HashMap,
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -14,11 +15,16 @@ use nostr_gateway_pipeline::{
     Owners,
     budget::{Authors, Class, Pool},
 };
-use nostr_gateway_protocol::{Event, TopicName, kinds::MODERATION};
+use nostr_gateway_protocol::{Event, TopicName, kinds::WALLET_TOKEN};
 use parking_lot::RwLock;
 
 use super::selection::CUTOFF_MARGIN_S;
 use crate::{config::RetentionConfig, write::tombstones::is_lasting};
+
+/// The kinds of admitted authors that a rule without kinds spares. However old, they are in use: a moderator's
+/// reports, a wallet's tokens, and the current lists.
+pub(super) const SPARED_OF_ADMITTED: [RangeInclusive<u16>; 3] =
+    [1_984..=1_984, WALLET_TOKEN..=WALLET_TOKEN, 10_000..=19_999];
 
 /// The retention rules, as checked for new events. Without rules, a check costs one atomic load.
 #[derive(Default)]
@@ -136,7 +142,8 @@ impl RetentionFilter {
         if !self.closed.load(Ordering::Acquire) || owners.contains(&event.pubkey) {
             return false;
         }
-        let is_moderation = MODERATION.contains(&event.kind) && authors.is_admitted(&event.pubkey);
+        let is_spared = SPARED_OF_ADMITTED.iter().any(|kinds| kinds.contains(&event.kind))
+            && authors.is_admitted(&event.pubkey);
         self.entries.load().iter().any(|entry| {
             let (rule, max_age) = (&entry.rule, entry.rule.max_age_s);
             let removed_before = entry.removed_before.load(Ordering::Acquire);
@@ -145,7 +152,7 @@ impl RetentionFilter {
                 && rule.covers(event.kind)
                 && rule.concerns(topics)
                 && !(entry.spares_messages && owners.receive(event))
-                && !(is_moderation && rule.kinds.is_empty())
+                && !(is_spared && rule.kinds.is_empty())
         })
     }
 }

@@ -1,15 +1,16 @@
 //! The events that a retention rule must skip: those of owners, messages for them, pending deliveries,
-//! the decisions of moderators, and the lists that plugins use.
+//! the decisions, lists and wallets of admitted people, and the lists that plugins use.
 
 use std::collections::HashSet;
 
-use nostr_gateway_protocol::{
-    inbox::CARD,
-    kinds::{GIFT_WRAP, MODERATION},
-};
+use nostr_gateway_protocol::{inbox::CARD, kinds::GIFT_WRAP};
 use rusqlite::params_from_iter;
 
-use super::{retention_filter::RetentionCutoff, selection::Evictor, used_lists};
+use super::{
+    retention_filter::{RetentionCutoff, SPARED_OF_ADMITTED},
+    selection::Evictor,
+    used_lists,
+};
 use crate::{
     database::open,
     events::totals::{Total, WHOLE_STORE},
@@ -73,9 +74,9 @@ impl SparedEvents {
         if cutoff.rule.kinds.is_empty() {
             for key in &evictor.admitted() {
                 let Some(author) = memory::author_number(connection, key)? else { continue };
-                for kind in MODERATION {
-                    let from = "events INDEXED BY events_by_author WHERE author = ?2 AND kind = ?3";
-                    add(from, &[author.into(), kind.into()])?;
+                for kinds in SPARED_OF_ADMITTED {
+                    let from = "events INDEXED BY events_by_author WHERE author = ?2 AND kind BETWEEN ?3 AND ?4";
+                    add(from, &[author.into(), (*kinds.start()).into(), (*kinds.end()).into()])?;
                 }
             }
         }

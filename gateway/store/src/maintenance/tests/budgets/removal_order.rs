@@ -61,17 +61,19 @@ async fn events_are_removed_by_class_then_hidden_ones_then_the_oldest() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rule_without_kinds_spares_the_reports_and_mutes_of_admitted_people() {
+async fn a_rule_without_kinds_spares_the_reports_lists_and_wallets_of_admitted_people() {
     let rule = RetentionConfig { max_age_s: HOUR, ..Default::default() };
     let at = unix_now() - 2 * HOUR;
-    let of = |author| [1_984, 10_000, 1].map(|kind| event(author, at, kind, json!([]), ""));
+    let of = |author| {
+        [1_984, 10_000, 10_050, 17_375, 7_375, 1].map(|kind| event(author, at, kind, json!([]), ""))
+    };
     let events = [of(ADMITTED), of(1)].concat();
     let bench = Bench::with(&[]).await;
     bench.write(events.clone()).await;
     let mut bench = bench.reopened(StorageConfig::default(), &[rule]).await;
     bench.admit();
     bench.round().await;
-    assert_eq!(bench.lost(&events), [2, 3, 4, 5]);
+    assert_eq!(bench.lost(&events), Vec::from_iter(5..12));
     let new_report = |author| event(author, at, 1_984, json!([]), "another");
     assert_eq!(bench.presence(&new_report(ADMITTED), &[]).await, Presence::Unknown);
     assert_eq!(bench.presence(&new_report(1), &[]).await, Presence::PastRetention);

@@ -138,8 +138,8 @@ impl Authors {
     }
 
     /// Records that events of these authors have expired, or were evicted or deleted by the operator.
-    pub fn record_removals(&self, authors: &[PublicKey]) {
-        if authors.iter().any(|author| self.is_named(author)) {
+    pub fn record_removals<'a>(&self, mut authors: impl Iterator<Item = &'a PublicKey>) {
+        if authors.any(|author| self.is_named(author)) {
             self.has_named_removal.store(true, Ordering::SeqCst);
         }
     }

@@ -57,6 +57,7 @@ pub enum Exclusion {
     OnlyReceivedThen,
     BeforeStart,
     BeforeChange,
+    ArrivedDuringChange,
     OtherTopic,
     Hidden,
     KeptBack(KeptBackCause),
@@ -73,6 +74,9 @@ impl fmt::Display for Exclusion {
             Self::BeforeStart => "it was written before the stream began (--history)",
             Self::BeforeChange => {
                 "it was written before the stream had its present filter and topics"
+            }
+            Self::ArrivedDuringChange => {
+                "it arrived while the stream had another filter or other topics"
             }
             Self::OtherTopic => "it is in none of the stream's topics",
             Self::Hidden => "it is hidden",
@@ -114,6 +118,11 @@ impl PublishSelection {
         // A request to delete must reach what was sent, whatever has changed since.
         if kinds::is_request(entry.event.kind) {
             return Ok(chosen);
+        }
+
+        // The sender has passed over such an entry, so it must not count as sent once the change is undone.
+        if self.is_excluded_on_arrival(entry, &chosen, now) {
+            return at_present.and(Err(Exclusion::ArrivedDuringChange));
         }
 
         // Narrower settings stop an event at once. If it was waiting then, the operator is told.
@@ -169,6 +178,21 @@ impl PublishSelection {
             None if stored_at(entry) <= self.cursor.start.seq => Err(Exclusion::BeforeStart),
             later => Ok([Some(settings), later]),
         }
+    }
+
+    /// Whether the entry was made under earlier settings that were narrower than those by which it is chosen.
+    fn is_excluded_on_arrival(&self, entry: &LogEntry, chosen: &Chosen, now: u64) -> bool {
+        let arrived_in = self.periods.iter().rposition(|period| period.start.seq < entry.seq);
+        let Some(period) = arrived_in
+            .filter(|period| (self.cursor.first_period..self.periods.len() - 1).contains(period))
+        else {
+            return false;
+        };
+
+        self.settings_in(period).is_some_and(|settings| match self.apply(settings, entry, now) {
+            Ok(then) => then.only_as_context && !chosen.only_as_context,
+            Err(_) => true,
+        })
     }
 
     fn settings_in(&self, period: usize) -> Option<&SendSettings> {

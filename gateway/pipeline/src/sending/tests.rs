@@ -142,6 +142,22 @@ fn a_changed_filter_sends_nothing_older_and_stops_what_it_excludes() {
 }
 
 #[test]
+fn an_undone_change_does_not_select_what_arrived_in_between() {
+    let undone_filter = [of_kinds(&[1]), of_kinds(&[7]), of_kinds(&[1])];
+    let undone_topics = [of_topics(&["town"]), of_topics(&["cats"]), of_topics(&["town"])];
+    for changes in [undone_filter, undone_topics] {
+        check(
+            &stream(changes.map(Some)),
+            &[
+                (MEMBER, 1, 15, 1_500, SENT),
+                (MEMBER, 1, 25, 1_500, Err(ArrivedDuringChange)),
+                (MEMBER, 1, 35, 1_500, SENT),
+            ],
+        );
+    }
+}
+
+#[test]
 fn a_replaced_address_goes_on_and_an_added_relay_begins_anew() {
     let mut bridge = stream([Some(SendSettings::default())]);
     bridge.cursors.get_mut("wss://a").unwrap().seq = 14;

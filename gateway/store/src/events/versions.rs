@@ -68,11 +68,11 @@ pub(crate) fn covers(outer: &[String], version: &Placement) -> bool {
     !inner.is_empty() && inner.iter().all(|scope| outer.contains(scope))
 }
 
-/// Whether the author has given up the older version in favor of the newer one. That includes a public version that
-/// stays stored, because the newer one is a local copy from a relay.
-pub(crate) fn outdates(newer: &Placement, older: &Placement) -> bool {
-    let is_local = matches!(newer.audience, Audience::Local(why) if why != LocalReason::Waiting);
-    covers(&scopes(newer), older) || is_local && older.audience == Audience::Public
+/// Whether a version is no secret: it was not written only to a private topic, and does not wait for such a copy.
+pub(crate) fn is_published(version: &Placement) -> bool {
+    let may_be_private =
+        version.audience.is_private() || version.audience == Audience::Local(LocalReason::Waiting);
+    version.is_from_relay || !may_be_private
 }
 
 /// The versions of an address, newest first.

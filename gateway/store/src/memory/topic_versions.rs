@@ -26,8 +26,8 @@ pub(crate) struct ChangeTracker {
     topics: RefCell<BTreeSet<i64>>,
     all: Cell<bool>,
     removed: RefCell<Vec<Seq>>,
-    /// The authors of removed events, unless an arriving event caused the removal.
-    pub authors_of_removed: RefCell<Vec<PublicKey>>,
+    /// The authors and kinds of removed events, unless an arriving event caused the removal.
+    pub removed_events: RefCell<Vec<(PublicKey, u16)>>,
     pub totals: TotalChanges,
     /// The files that have gained or lost a note.
     pub files: RefCell<Vec<FileHash>>,
@@ -117,7 +117,7 @@ impl ChangeTracker {
         self.topics.take();
         self.all.take();
         self.removed.take();
-        self.authors_of_removed.take();
+        self.removed_events.take();
         self.released_topics.take();
         self.released_authors.take();
         self.removed_spans.take();

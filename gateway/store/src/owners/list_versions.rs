@@ -1,6 +1,6 @@
 //! The table `list_versions`: replaced versions of the owners' lists.
 
-use nostr_gateway_pipeline::{Audience, LocalReason, Placement, StoreError};
+use nostr_gateway_pipeline::StoreError;
 use nostr_gateway_protocol::{Event, PublicKey, lists};
 use rusqlite::Connection;
 use schemars::JsonSchema;
@@ -144,20 +144,18 @@ impl Store {
         Ok(self.select(sql, address, |row| parse(&row.get::<_, String>(0)?)).await?.pop())
     }
 
-    /// The newest version of a replaceable event that is no secret: it was not written only to a private topic.
+    /// The newest such version that is no secret: it was not written only to a private topic.
     pub async fn published_version(
         &self,
         author: PublicKey,
         kind: u16,
+        identifier: &str,
     ) -> Result<Option<Event>, StoreError> {
+        let identifier = identifier.to_owned();
         self.query(move |connection| {
             let snapshot = connection.unchecked_transaction()?;
-            for row in versions::rows(&snapshot, &author, kind, "")? {
-                let Placement { audience, is_from_relay, .. } =
-                    audience::placement_of(&snapshot, row)?;
-                let may_be_private =
-                    audience.is_private() || audience == Audience::Local(LocalReason::Waiting);
-                if is_from_relay || !may_be_private {
+            for row in versions::rows(&snapshot, &author, kind, &identifier)? {
+                if versions::is_published(&audience::placement_of(&snapshot, row)?) {
                     return Ok(Some(read_event(&snapshot, row)?));
                 }
             }

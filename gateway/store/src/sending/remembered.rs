@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use nostr_gateway_pipeline::{
     DiscardReason, Origin, Write,
+    budget::UsedLists,
     refetch::Rule,
     sending::{PluginScopes, Rejected},
 };
@@ -239,6 +240,20 @@ pub(crate) fn before_removal(
     decisions.iter().try_for_each(|(place, plugin)| add_unstored(connection, id, place, plugin))
 }
 
+/// Keeps back all that a plugin has rejected, whatever it says about these events later.
+pub(crate) fn keep_back_rejected(connection: &Connection, plugin: &str) -> rusqlite::Result<()> {
+    add_of_peers(connection)?;
+    keep_back(connection, |other| other == plugin).map(drop)
+}
+
+fn add_of_peers(connection: &Connection) -> rusqlite::Result<()> {
+    if streams::any(connection)? {
+        let [rejected, held] = reasons_of_plugins();
+        connection.execute(ADD_OF_PEERS, ("[]", rejected, held))?;
+    }
+    Ok(())
+}
+
 /// Keeps back the remembered events of the selected plugins.
 pub(crate) fn keep_back(
     connection: &Connection,
@@ -268,14 +283,24 @@ pub(crate) fn save_moderators(
     keys.iter().try_for_each(|key| insert.execute([format!("moderator/{key}/{plugin}")]).map(drop))
 }
 
-/// Keeps back what the plugins have rejected for which these authors moderate. A removed event of theirs may be the
-/// report or list that was the reason.
+/// Keeps back what the plugins have rejected that lose a list, or an event of one of their moderators. That may have
+/// been the reason. `removed` has authors and kinds.
 pub(crate) fn after_removals(
     connection: &Connection,
-    authors: &[PublicKey],
+    removed: &[(PublicKey, u16)],
+    used_lists: &[UsedLists],
 ) -> rusqlite::Result<()> {
+    for lists in used_lists {
+        if removed
+            .iter()
+            .any(|(author, kind)| *kind == lists.kind && lists.authors.contains(author))
+        {
+            keep_back_rejected(connection, &lists.plugin)?;
+        }
+    }
+
     let mut plugins = BTreeSet::<String>::new();
-    for author in BTreeSet::from_iter(authors) {
+    for author in BTreeSet::from_iter(removed.iter().map(|(author, _)| author)) {
         // '0' is the character after '/'.
         let mut select = connection.prepare_cached(
             "SELECT substr(name, length(?1) + 2) FROM state WHERE name > ?1 || '/' AND name < ?1 || '0'",
@@ -306,10 +331,7 @@ pub(crate) fn apply_scopes(
     }
 
     // Their rows in `gone` are about to be deleted.
-    if streams::any(connection)? {
-        let [rejected, held] = reasons_of_plugins();
-        connection.execute(ADD_OF_PEERS, ("[]", rejected, held))?;
-    }
+    add_of_peers(connection)?;
     let kept = keep_back(connection, |plugin| !unchanged.contains(&plugin))?;
     lift_rejections(connection, changed, |plugin| !unchanged.contains(&plugin))?;
 

@@ -10,7 +10,7 @@ use crate::{
     Store,
     database::open,
     events::hidden,
-    sending::kept_back,
+    sending::{kept_back, remembered},
     write::{
         queue::{Change, WriteCommand},
         wal_sync,
@@ -66,8 +66,8 @@ pub fn forget_plugin(data_dir: &Path, plugin: &str) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Like [`forget_plugin`], but shows the events that the plugin has hidden, and keeps them back from relays. Returns
-/// their number. In a database of an earlier format, the next start does that.
+/// Like [`forget_plugin`], but shows the events that the plugin has hidden, and keeps them back from relays, with
+/// those that it has rejected. Returns the number of the hidden ones. In a database of an earlier format, the next start does that.
 ///
 /// # Errors
 /// When the database cannot be changed.
@@ -75,6 +75,7 @@ pub fn undo_hiding(data_dir: &Path, plugin: &str) -> Result<u64, StoreError> {
     let Some(connection) = open_offline(data_dir, "kept_back")? else { return Ok(0) };
     let events = hidden::count_of_plugin(&connection, plugin)?;
     kept_back::replace_hiding(&connection, plugin, u32::MAX)?;
+    remembered::keep_back_rejected(&connection, plugin)?;
     Ok(events)
 }
 

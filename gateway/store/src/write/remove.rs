@@ -109,7 +109,7 @@ pub(crate) fn remove_row(
     }
     if !matches!(why, DiscardReason::Superseded | DiscardReason::Deleted | DiscardReason::Vanished)
     {
-        changed.authors_of_removed.borrow_mut().push(event.pubkey);
+        changed.removed_events.borrow_mut().push((event.pubkey, event.kind));
     }
     Ok(true)
 }

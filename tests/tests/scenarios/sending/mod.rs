@@ -171,6 +171,8 @@ table! {
         Stream, Running | Stopped, moderation::hiding_plugin("remove");
         Stream, Running | Stopped, moderation::rejecting_plugin("disable");
         Stream, Running | Stopped, moderation::rejecting_plugin("remove");
+        Stream, Running | Stopped, moderation::reinstall_plugin(Source::Peer);
+        Stream, Running | Stopped, moderation::reinstall_plugin(Source::Relay);
     }
     narrowing_a_plugin_sends_nothing {
         Stream, Running | Stopped, moderation::narrow_hiding_plugin("topics=garden");
@@ -198,6 +200,7 @@ table! {
         Stream, Running,           moderation::drop_moderator_of_dropped_note();
         Stream, Running,           moderation::drop_moderator();
         Stream, Running | Stopped, moderation::ban_moderator();
+        Stream, Running | Stopped, moderation::ban_author_of_list();
     }
     #[ignore = "needs faketime"]
     a_month_off_keeps_what_is_owed {

@@ -413,6 +413,42 @@ pub async fn rejecting_plugin(cell: &mut Cell, verb: &str) {
     stays_until_released(cell, &rejected, &output, "blocklist").await;
 }
 
+/// The new installation has no words, and accepts the note.
+pub async fn reinstall_plugin(cell: &mut Cell, source: Source) {
+    add_blocklist(cell).await;
+    let rejected = note("rejected");
+    let _source = match source {
+        Source::Peer => (Some(cell.member_with(&rejected, Withheld).await), None),
+        _ => (None, Some(refuse_from_relay(cell, &rejected, "").await)),
+    };
+    cell.check().await;
+
+    cell.stop_in_stopped_mode().await;
+    let output = run(&cell.gateway, "plugin remove blocklist").await;
+    cell.command("plugin add blocklist").await;
+    if source == Source::Peer {
+        cell.synchronize().await;
+    }
+    stays_until_released(cell, &rejected, &output, "blocklist").await;
+}
+
+pub async fn ban_author_of_list(cell: &mut Cell) {
+    let curator = Keys::generate();
+    let list = events::event(&curator, 10_000, "list", &[&["word", "muted"]], cell.now());
+    cell.publish(&list, Withheld).await;
+    run(&cell.gateway, "plugin add blocklist --grant lookup").await;
+    run(&cell.gateway, &format!("plugin config blocklist mute_lists={}", curator.public_key()))
+        .await;
+    let muted = note("muted");
+    let _source = refuse_from_relay(cell, &muted, "").await;
+
+    cell.command(&format!("ban {}", curator.public_key())).await;
+    cell.gateway.stop().await;
+    cell.gateway.resume().await;
+    let _second = add_source(cell, &muted, "second", "town", "").await;
+    stays_as_shown(cell, &muted, "blocklist").await;
+}
+
 /// For a change after which `upstream show` names the command that releases the event.
 async fn stays_as_shown(cell: &mut Cell, event: &Event, plugin: &str) {
     wait_until_visible(&cell.gateway.topic_url("town"), event, true).await;

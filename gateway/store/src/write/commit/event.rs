@@ -124,7 +124,7 @@ impl Committer<'_> {
         let newer = || stored.iter().filter(|version| version.is_newer);
 
         // An owner can restore an older list, also one that arrives after its successor.
-        if newer().any(|version| versions::outdates(&version.placement, placement))
+        if newer().any(|version| versions::is_published(&version.placement))
             && self.has_history(event, placement)
         {
             list_versions::save(connection, event)?;
@@ -185,7 +185,7 @@ impl Committer<'_> {
 
         // As after an expiry here, plugins and classes must forget a list that nothing has replaced.
         if is_proof {
-            self.changed.authors_of_removed.borrow_mut().push(event.pubkey);
+            self.changed.removed_events.borrow_mut().push((event.pubkey, event.kind));
         }
         Ok(WriteOutcome::Expired)
     }
@@ -259,17 +259,10 @@ impl Committer<'_> {
         placement: &Placement,
         stored: &[Version],
     ) -> rusqlite::Result<bool> {
+        self.save_history(connection, event, placement, stored)?;
+
         let mut replaces_kept = false;
         for older in stored.iter().filter(|version| version.is_older) {
-            if versions::outdates(placement, &older.placement)
-                && self.has_history(event, &older.placement)
-            {
-                list_versions::replace(
-                    connection,
-                    &event_rows::read_event(connection, older.row)?,
-                    event,
-                )?;
-            }
             if !versions::covers(&versions::scopes(placement), &older.placement) {
                 versions::mark_older(connection, older.row)?;
                 continue;
@@ -280,10 +273,29 @@ impl Committer<'_> {
         Ok(replaces_kept)
     }
 
-    /// Whether a replaced version of this list is saved. A private one is not: restoring it would publish it.
+    /// Saves the versions of an owner's list that this one removes. A published one also outdates those that stay stored.
+    pub(super) fn save_history(
+        &self,
+        connection: &Connection,
+        list: &Event,
+        placement: &Placement,
+        stored: &[Version],
+    ) -> rusqlite::Result<()> {
+        for older in stored.iter().filter(|version| version.is_older) {
+            let is_outdated = versions::is_published(placement)
+                || versions::covers(&versions::scopes(placement), &older.placement);
+            if is_outdated && self.has_history(list, &older.placement) {
+                let older = event_rows::read_event(connection, older.row)?;
+                list_versions::replace(connection, &older, list)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a replaced version of this list is saved. A secret one is not: restoring it would publish it.
     fn has_history(&self, list: &Event, version: &Placement) -> bool {
         lists::has_history(list.kind)
-            && !version.audience.is_private()
+            && (version.is_from_relay || !version.audience.is_private())
             && self.memory.owners().contains(&list.pubkey)
     }
 

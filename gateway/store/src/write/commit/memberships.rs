@@ -9,7 +9,7 @@ use rusqlite::{Connection, params};
 
 use super::Committer;
 use crate::{
-    events::{audience, discarded, event_rows},
+    events::{audience, discarded, event_rows, versions},
     owners::deferred_sharing,
     query::RELEASED,
     write::name_ids,
@@ -74,6 +74,8 @@ impl Committer<'_> {
             {
                 present.is_from_relay = true;
                 audience::set(connection, row, &present)?;
+                let stored = versions::of(connection, &write.event)?;
+                self.save_history(connection, &write.event, &present, &stored)?;
             }
             _ => {}
         }

@@ -176,7 +176,8 @@ impl Committer<'_> {
         head_before: Seq,
         commit: &mut Commit,
     ) -> rusqlite::Result<(ChangedTopics, Released)> {
-        remembered::after_removals(connection, &self.changed.authors_of_removed.borrow())?;
+        let used_lists = self.memory.budgets.authors().used_lists();
+        remembered::after_removals(connection, &self.changed.removed_events.borrow(), &used_lists)?;
         self.changed.totals.write(connection)?;
         if self.head != head_before {
             open::set_head(connection, self.head)?;
@@ -228,7 +229,8 @@ impl Committer<'_> {
 
         // The known authors follow from the lists of some keys.
         let authors = memory.budgets.authors();
-        authors.record_removals(&self.changed.authors_of_removed.take());
+        authors
+            .record_removals(self.changed.removed_events.take().iter().map(|(author, _)| author));
         let mut events = commit.entries.iter().map(|entry| &entry.event);
         if events.any(|event| event.kind == kinds::FOLLOW_LIST && authors.is_source(&event.pubkey))
         {

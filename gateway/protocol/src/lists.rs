@@ -38,6 +38,13 @@ pub fn entries(list: &Event) -> u32 {
     u32::try_from(distinct.len()).unwrap_or(u32::MAX)
 }
 
+/// How many entries of an old version a later one has.
+pub fn kept_entries(old: &Event, later: &Event) -> u32 {
+    let [old, later]: [HashSet<_>; 2] =
+        [old, later].map(|list| list.tags.iter().filter_map(entry).collect());
+    u32::try_from(old.intersection(&later).count()).unwrap_or(u32::MAX)
+}
+
 /// Whether a list lost more than ten entries, and a third of them.
 pub const fn has_shrunk(before: u32, after: u32) -> bool {
     let lost = before.saturating_sub(after);

@@ -35,8 +35,16 @@ pub(super) fn mentions(event: &Event) -> Vec<PublicKey> {
     let notifies = event.kind == ARTICLE
         || event.class() == kinds::Class::Regular
             && !matches!(event.kind, kinds::DELETION | REPORT);
-    let max = if notifies { MAX_MENTIONS } else { 0 };
-    event.tag_values("p").filter_map(PublicKey::parse).take(max).collect()
+    if !notifies {
+        return Vec::new();
+    }
+
+    // In a long thread, clients put the answered author either first or last (NIP-10).
+    let mut users = Vec::from_iter(event.tag_values("p").filter_map(PublicKey::parse));
+    if users.len() > MAX_MENTIONS {
+        users.drain(MAX_MENTIONS / 2..users.len() - MAX_MENTIONS / 2);
+    }
+    users
 }
 
 /// Why an owner's event must not be sent. A relay list that was fetched is public already.

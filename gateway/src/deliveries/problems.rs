@@ -112,7 +112,7 @@ impl Deliveries {
             Problem::new(ProblemCode::OutboxWithoutRelay, "", effect)
         };
         for owner in owners {
-            if self.setup.store.published_version(*owner, RELAY_LIST).await?.is_some() {
+            if self.setup.store.published_version(*owner, RELAY_LIST, "").await?.is_some() {
                 let remedy =
                     "publish a list with another one from your client; for a private address";
                 let problem = problem("their relay list (kind 10002) has no usable write relay");

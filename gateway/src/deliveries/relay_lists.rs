@@ -56,7 +56,7 @@ impl Deliveries {
         user: PublicKey,
         mark: &str,
     ) -> Result<Vec<String>, StoreError> {
-        let list = self.setup.store.published_version(user, RELAY_LIST).await?;
+        let list = self.setup.store.published_version(user, RELAY_LIST, "").await?;
         Ok(list.map(|list| self.relays_in(&list, mark)).unwrap_or_default())
     }
 

@@ -1,7 +1,7 @@
 //! Sends owners' later changes to the relays that the outbox delivers to.
 //!
 //! - An owner's deletion or new version is queued for the relays that got the earlier event.
-//! - After a new relay list, undelivered events are queued for its relays.
+//! - After a new relay list, undelivered events and the current lists are queued for its relays.
 //!
 //! Both come from the event log, so it does not matter whether a client, a peer or a relay has brought them.
 
@@ -15,7 +15,7 @@ use super::{Deliveries, dispatcher::STORE_RETRY_DELAY};
 use crate::{
     clock::unix_now,
     pipeline::{Audience, LogEntry, Origin, Previous, Seq, StoreError, WayOut},
-    protocol::{Event, kinds},
+    protocol::{Event, kinds, lists},
     upstream::follow::lists::RELAY_LIST,
 };
 
@@ -57,8 +57,19 @@ impl Deliveries {
             return Ok(());
         }
         let relays = self.relays_of(list.pubkey, "write").await?;
+        let mut ids = store.stranded_events(list.pubkey, &relays).await?;
+
+        // Clients look for these at the new relays. One of them may have a version that was wiped.
+        for (_, kind) in lists::NAMES.into_iter().filter(|(_, kind)| *kind != RELAY_LIST) {
+            if let Some(current) = store.published_version(list.pubkey, kind, "").await?
+                && store.has_relay_copies(current.id).await?
+            {
+                ids.push(current.id);
+            }
+        }
+
         let mut deliveries = Vec::new();
-        for id in store.stranded_events(list.pubkey, &relays).await? {
+        for id in ids {
             deliveries.extend(relays.iter().map(|url| (id, url.clone())));
         }
         self.queue_for(deliveries, &[]).await

@@ -11,7 +11,7 @@ use crate::{
     clock::unix_now,
     deliveries::lists_of,
     pipeline::StoreError,
-    protocol::{PublicKey, lists},
+    protocol::{Event, PublicKey, lists},
     store::owners::list_versions::ListVersion,
 };
 
@@ -25,7 +25,7 @@ pub struct ListHistory {
     /// Of the current version; `None` if it was deleted.
     pub entries: Option<u32>,
     pub created_at: Option<u64>,
-    /// The version before the last sudden loss, unless the list has grown back.
+    /// The version before the last sudden loss, unless its entries are back.
     pub shrunk_from: Option<ListVersion>,
     /// When that loss happened.
     pub shrunk_at: Option<u64>,
@@ -41,20 +41,6 @@ pub struct RestoredList {
     pub write_relays: Vec<String>,
 }
 
-impl ListHistory {
-    fn find_loss(&mut self) {
-        let (Some(current), Some(mut at)) = (self.entries, self.created_at) else { return };
-        let mut next = current;
-        for version in &self.versions {
-            if lists::has_shrunk(version.entries, next.max(current)) {
-                (self.shrunk_from, self.shrunk_at) = (Some(version.clone()), Some(at));
-                return;
-            }
-            (next, at) = (version.entries, version.created_at.cast_unsigned());
-        }
-    }
-}
-
 impl OwnerService {
     pub async fn histories(&self, owner: PublicKey) -> Result<Vec<ListHistory>, StoreError> {
         let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -63,7 +49,7 @@ impl OwnerService {
         }
         let mut histories = Vec::new();
         for ((kind, identifier), versions) in by_address {
-            let current = self.setup.store.current_version(owner, kind, &identifier).await?;
+            let current = self.setup.store.published_version(owner, kind, &identifier).await?;
             let name = lists::NAMES.iter().find(|(_, named)| *named == kind);
             let name = name.map_or_else(|| kind.to_string(), |(name, _)| (*name).to_owned());
             let mut history = ListHistory {
@@ -75,15 +61,38 @@ impl OwnerService {
                 kind,
                 identifier,
                 entries: current.as_ref().map(lists::entries),
-                created_at: current.map(|current| current.created_at),
+                created_at: current.as_ref().map(|current| current.created_at),
                 shrunk_from: None,
                 shrunk_at: None,
                 versions,
             };
-            history.find_loss();
+            if let Some(current) = current {
+                (history.shrunk_from, history.shrunk_at) =
+                    self.find_loss(&current, &history.versions).await?.unzip();
+            }
             histories.push(history);
         }
         Ok(histories)
+    }
+
+    /// The version before the last sudden loss that is not undone, and when that happened. Other entries that were added
+    /// since do not undo it.
+    async fn find_loss(
+        &self,
+        current: &Event,
+        versions: &[ListVersion],
+    ) -> Result<Option<(ListVersion, u64)>, StoreError> {
+        let (mut next, mut at) = (lists::entries(current), current.created_at);
+        for version in versions {
+            if lists::has_shrunk(version.entries, next)
+                && let Some(old) = self.setup.store.list_version(version.version).await?
+                && lists::has_shrunk(version.entries, lists::kept_entries(&old, current))
+            {
+                return Ok(Some((version.clone(), at)));
+            }
+            (next, at) = (version.entries, version.created_at.cast_unsigned());
+        }
+        Ok(None)
     }
 
     /// Returns the event to sign. Without a version, restores the one before the last sudden loss, or else the previous one.
@@ -114,7 +123,7 @@ impl OwnerService {
             filter.tags.push((b'd', vec![history.identifier.clone()]));
         }
         let relays_checked = self.setup.deliveries.fetch(owner, &filter).await?.contains(&true);
-        let newest = store.current_version(owner, old.kind, &history.identifier).await?;
+        let newest = store.published_version(owner, old.kind, &history.identifier).await?;
         let event = lists::restored(&old, newest.as_ref().unwrap_or(&old), exact, unix_now());
         let write_relays = self.setup.deliveries.relays_of(owner, "write").await?;
         Ok((event, RestoredList { restores: chosen.clone(), relays_checked, write_relays }))

@@ -294,3 +294,35 @@ async fn a_waiting_note_is_sent_only_if_the_outbox_was_on_when_it_was_written() 
     assert_eq!(locate(&gateway, &earlier).await["deliveries"], json!([]));
     assert!(!own.ids().contains(&earlier.id.to_hex()));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reply_in_a_long_thread_reaches_the_user_of_its_last_tag() {
+    let (own, theirs, directory) = (relay().await, relay().await, relay().await);
+    let (owner, friend) = (Keys::generate(), Keys::generate());
+    directory.store(&relay_list(&friend, &[&theirs]));
+    let gateway = start_outbox(&owner, &directory).await;
+    publish(&gateway, &relay_list(&owner, &[&own])).await;
+
+    let mut users = Vec::from_iter((0..25).map(|_| Keys::generate().public_key().to_hex()));
+    users.push(friend.public_key().to_hex());
+    let tags = Vec::from_iter(users.iter().map(|user| ["p", user.as_str()]));
+    let reply = event(&owner, 1, "hi", &Vec::from_iter(tags.iter().map(|tag| &tag[..])), now());
+    publish(&gateway, &reply).await;
+    arrives(&theirs, &reply).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_write_relay_gets_the_current_lists_but_no_delivered_notes() {
+    let (first, second, owner) = (relay().await, relay().await, Keys::generate());
+    let gateway = with_outbox(&owner).start().await;
+    let follows = event(&owner, 3, "", &[], now());
+    for sent in [&relay_list(&owner, &[&first]), &note(&owner, "delivered"), &follows] {
+        publish(&gateway, sent).await;
+        arrives(&first, sent).await;
+    }
+
+    let tags: &[&[&str]] = &[&["r", &first.url()], &["r", &second.url()]];
+    let moved = event(&owner, 10_002, "", tags, now());
+    publish(&gateway, &moved).await;
+    wait_until_exactly(&second, &[&moved, &follows]).await;
+}

@@ -216,3 +216,40 @@ async fn an_overwritten_follow_list_is_reported_and_restored() {
     client.publish_accepted(&event(&owner, 5, "", &[&["a", &address]], now())).await;
     assert_eq!(lists().await, json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wipe_is_reported_whichever_version_a_private_topic_gets_too() {
+    let gateway = builder("gateway").start().await;
+    gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
+
+    // Whether the full list and the wiped one are sent to the private topic before they come from a relay.
+    for in_topic in [[false, false], [true, false], [false, true], [true, true]] {
+        let owner = Keys::generate();
+        let key = npub(&owner);
+        gateway.command(&["owner", "add", &key]).await.assert_success();
+        let versions =
+            [follows(&owner, 0..40, 0, now() - 60), follows(&owner, 0..1, 0, now() - 30)];
+        for (version, is_in_topic) in versions.iter().zip(in_topic) {
+            if is_in_topic {
+                RawClient::connect(&gateway.topic_url("den")).await.publish_accepted(version).await;
+            }
+            let relay =
+                ScriptedRelay::with_events(Script::default(), std::slice::from_ref(version)).await;
+            gateway.command(&["owner", "bring", &key, &relay.url()]).await.assert_success();
+        }
+
+        // Neither further people nor a private list undo the loss.
+        let others = follows(&owner, 100..150, 0, now() - 20);
+        let private = follows(&owner, 200..201, 0, now() - 10);
+        let mut member = RawClient::connect(&gateway.topic_url("den")).await;
+        let mut client = RawClient::connect(&gateway.topic_url("town")).await;
+        client.publish_accepted(&others).await;
+        member.publish_accepted(&private).await;
+
+        let shown = gateway.command(&["lists", "--owner", &key]).await.stdout;
+        assert!(shown.contains("follows shrank from 40"), "{in_topic:?}: {shown}");
+        let restored =
+            gateway.command(&["lists", "restore", "follows", "--owner", &key]).await.json();
+        assert_eq!(restored["tags"].as_array().unwrap().len(), 90, "{in_topic:?}");
+    }
+}

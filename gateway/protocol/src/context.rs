@@ -37,7 +37,7 @@ const REPORT: u16 = 1_984;
 pub enum Want {
     /// The event itself.
     Event(Reference),
-    /// The events that answer it.
+    /// The events that answer it. For an address, also its later versions.
     Answers(Reference),
 }
 
@@ -59,7 +59,9 @@ impl Want {
 
     /// The wants that this event satisfies: those for itself, and those for the answers to its targets.
     pub fn met_by(event: &Event) -> impl Iterator<Item = Self> + use<> {
-        names(event).map(Self::Event).chain(answered(event).into_iter().map(Self::Answers))
+        let own_address = names(event).filter(|name| matches!(name, Reference::Address(_)));
+        let answers = answered(event).into_iter().chain(own_address).map(Self::Answers);
+        names(event).map(Self::Event).chain(answers)
     }
 
     pub const fn reference(&self) -> &Reference {
@@ -169,7 +171,15 @@ pub fn filters(wants: &[Want]) -> Vec<Filter> {
             }
             Want::Event(Reference::Address(at)) => with_identifier.push(at),
             Want::Answers(Reference::Id(id)) => answered_ids.push(id.to_string()),
-            Want::Answers(Reference::Address(at)) => answered_addresses.push(at.to_string()),
+            Want::Answers(Reference::Address(at)) => {
+                answered_addresses.push(at.to_string());
+                let versions = if at.identifier.is_empty() {
+                    &mut without_identifier
+                } else {
+                    &mut with_identifier
+                };
+                versions.push(at);
+            }
         }
     }
     let identifiers = sorted(with_identifier.iter().map(|at| at.identifier.clone()));
@@ -229,6 +239,8 @@ mod tests {
             (bob.sign(3, 9_735, &[&["a", &address]], ""), true),
             (bob.sign(3, 1_111, &[&["A", &address]], ""), true),
             (bob.sign(3, 1_111, &[&["E", &id]], ""), true),
+            (ann.sign(3, 30_023, &[&["d", "a:b"]], "a later version"), true),
+            (ann.sign(3, 30_023, &[&["d", "other"]], ""), false),
             (file, false),
             (bob.sign(1, 0, &[], ""), false),
             (bob.sign(3, 10_003, &[&["e", &id]], ""), false),

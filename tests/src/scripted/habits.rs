@@ -40,6 +40,8 @@ pub struct Habits {
     pub max_event_limit: Option<usize>,
     /// A REQ for ids ends with an empty CLOSED in place of the EOSE.
     pub closes_ids: bool,
+    /// chorus: of a tag's list, only the first value is looked up, unless the filter has ids, or authors and kinds.
+    pub reads_first_tag_value: bool,
     /// A REQ is closed if a tag value is longer, in bytes.
     pub max_value_bytes: Option<usize>,
     /// A REQ is closed if a tag value contains this text.
@@ -110,6 +112,19 @@ pub enum Failure {
 }
 
 impl Habits {
+    /// The filter by which the relay looks up stored events.
+    pub(super) fn looked_up(&self, filter: &Filter) -> Filter {
+        let mut filter = filter.clone();
+        let has_other_index =
+            filter.ids.is_some() || filter.authors.is_some() && filter.kinds.is_some();
+        if self.reads_first_tag_value && !has_other_index {
+            for values in filter.generic_tags.values_mut() {
+                *values = values.first().cloned().into_iter().collect();
+            }
+        }
+        filter
+    }
+
     /// The reason to close a REQ that has this filter.
     pub(super) fn closes(&self, filter: &Filter) -> Option<&'static str> {
         let is_long = |value: &String| self.max_value_bytes.is_some_and(|max| value.len() > max);

@@ -133,3 +133,53 @@ async fn streams_mirror_drafts_without_showing_them_to_pages() {
     let mut page = RawClient::connect_from_page(&gateway.url(), "https://other.example").await;
     assert_eq!(page.count(&[json!({})]).await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relays_drafts_and_groups_enter_a_public_topic_only_if_the_filter_asks_for_them() {
+    // The last column has the positions of the events that enter.
+    let cases = [
+        (json!({}), &[0][..]),
+        (json!({"kinds": [1, 5]}), &[0]),
+        (json!({"kinds": [1, 30_024]}), &[0, 1]),
+        (json!({"kinds": [9]}), &[3]),
+        (json!({"#h": ["club"]}), &[3]),
+    ];
+    let gateway = builder("gateway").start().await;
+
+    for (number, (mut filter, entering)) in cases.into_iter().enumerate() {
+        for command in ["sync", "upstream"] {
+            let author = Keys::generate();
+            let old_draft = format!("31234:{}:resignation", author.public_key());
+            let all = [
+                note(&author, "note"),
+                event(&author, 30_024, "draft", &[&["d", "letter"]], now()),
+                event(&author, 5, "", &[&["a", &old_draft]], now()),
+                event(&author, 9, "for the club", &[&["h", "club"]], now()),
+            ];
+            let relay = ScriptedRelay::with_events(Script::default(), &all).await;
+            filter["authors"] = json!([author.public_key()]);
+            let (url, text, name) = (relay.url(), filter.to_string(), format!("s{number}"));
+
+            let mut line = match command {
+                "sync" => vec!["sync", &url],
+                _ => vec!["upstream", "add", &url, "--name", &name, "--history", "all"],
+            };
+            line.extend(["--topic", "town", "--filter", &text]);
+            gateway.command(&line).await.assert_success();
+
+            // All that the filter matches is stored, also outside the topic.
+            let matching = RawClient::connect(&url).await.stored_ids(&[filter.clone()]).await;
+            let mut expected = Vec::from_iter(entering.iter().map(|at| all[*at].id.to_hex()));
+            expected.sort();
+            let of_author = json!({"authors": [author.public_key()]});
+            poll_until("the events are stored", REPLY_TIMEOUT, async || {
+                let mut client = RawClient::connect(&gateway.url()).await;
+                let stored = sorted_ids(&mut client, of_author.clone()).await;
+                matching.iter().chain(&expected).all(|id| stored.contains(id)).then_some(())
+            })
+            .await;
+            let mut town = RawClient::connect(&gateway.topic_url("town")).await;
+            assert_eq!(sorted_ids(&mut town, of_author).await, expected, "{command} {text}");
+        }
+    }
+}

@@ -214,6 +214,8 @@ pub enum RelaySyncError {
          fetch them with a narrower --filter"
     )]
     Truncated { seconds: u64 },
+    #[error("incomplete: the relay has rejected {events} of the events (reasons above)")]
+    Rejected { events: u64 },
 }
 
 impl From<BackfillError> for RelaySyncError {
@@ -249,6 +251,7 @@ pub async fn run(
     result?;
     let stats = counts.stats();
     match (stats.undecided + stats.undecided_there, stats.cut_seconds) {
+        (0, 0) if stats.not_taken > 0 => Err(RelaySyncError::Rejected { events: stats.not_taken }),
         (0, 0) => Ok(()),
         (0, seconds) => Err(RelaySyncError::Truncated { seconds }),
         (events, _) => Err(RelaySyncError::Undecided { events }),
@@ -343,6 +346,7 @@ fn source(parts: &SyncServices, wanted: &SyncRequest, counts: &SharedSyncCounts)
             None => Target::ROUTED,
         },
         demand: None,
+        sync_filter: Some(wanted.filter.clone()),
         context: None,
         seen: SeenEvents::new(0),
         taken: Default::default(),

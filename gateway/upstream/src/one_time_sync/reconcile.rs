@@ -12,12 +12,14 @@ use tokio::sync::mpsc;
 use super::{MAX_EVENTS, RelaySyncError, SyncRun};
 use crate::{
     backfill::{BackfillError, Listing, Pager, Reconciler},
-    receive::intake::IntakeBatch,
-    relays::RequestFailure,
+    receive::{intake::IntakeBatch, relay_query::is_broad},
+    relays::{Priority, RequestFailure},
 };
 
 /// How often paging goes back to what is confirmed, because the relay has cut an answer. The pauses take a minute.
 const MAX_CUTS: u32 = 6;
+const NOTE: u16 = 1;
+const NEW_EVENT_S: u64 = 60;
 
 impl SyncRun<'_> {
     pub(super) fn reconciler(&self) -> Reconciler<'_> {
@@ -115,11 +117,36 @@ impl SyncRun<'_> {
         // Events in flight count, however paging ended.
         intake_batch.drain().await;
         paged?;
+        if self.wanted.down && remote_ids.is_empty() {
+            self.check_empty_answer().await?;
+        }
+
         here.retain(|id| !remote_ids.remove(id));
         if self.wanted.down && self.wanted.dry_run {
             self.count_missing(remote_ids.into_iter().collect()).await?;
         }
         Ok(here)
+    }
+
+    /// Against scrapers, some relays answer a broad filter with nothing. Fails if the relay has events once the filter
+    /// names kinds, too.
+    async fn check_empty_answer(&self) -> Result<(), RelaySyncError> {
+        let narrower = Filter { kinds: Some(vec![NOTE]), limit: Some(1), ..self.filter.clone() };
+        if !is_broad(self.filter) || is_broad(&narrower) {
+            return Ok(());
+        }
+
+        // An event that is new may have come since.
+        let earlier = unix_now().saturating_sub(NEW_EVENT_S);
+        let mut has_events = false;
+        let fetch = self.client.fetch(&[narrower], Priority::History);
+        fetch.for_each(|event| has_events |= event.created_at < earlier).await?;
+        if has_events {
+            let why =
+                "it ignores a filter that names no kinds; run `sync` with a --filter that has them";
+            return Err(RelaySyncError::Incomplete(why.to_owned()));
+        }
+        Ok(())
     }
 
     async fn pages(

@@ -21,7 +21,8 @@ use nostr_gateway_pipeline::{
     rights::moderation::Moderation,
 };
 use nostr_gateway_protocol::{
-    Event, EventId, PublicKey, TopicName, compute_id, context::has_context, kinds, references,
+    Event, EventId, Filter, PublicKey, TopicName, compute_id, context::has_context, kinds,
+    references,
 };
 use nostr_gateway_sys::{clock::unix_now, pacer::Pacer};
 use parking_lot::Mutex;
@@ -32,7 +33,7 @@ use tokio::{
 
 use super::{
     refused_events::RefusedEvents,
-    relay_query::RelayQuery,
+    relay_query::{RelayQuery, asks_for},
     seen::SeenEvents,
     waiting_events::{WaitingEvent, WaitingEvents, person_behind},
 };
@@ -168,6 +169,8 @@ pub(crate) struct IntakeSource {
     pub target: Target,
     /// The queries of a stream; `None` for a one-time sync.
     pub demand: Option<watch::Receiver<RelayQuery>>,
+    /// The filter of a one-time sync.
+    pub sync_filter: Option<Filter>,
     pub context: Option<Arc<RelayContext>>,
     pub seen: SeenEvents,
     pub taken: Arc<IntakeStats>,
@@ -382,6 +385,23 @@ impl IntakeSource {
         self.intake.refetch().record_refusal(source, rule, created_at);
     }
 
+    /// A relay may have drafts, wallets and groups' events that were never meant for everyone. These enter a public
+    /// topic only if the filter asks for them.
+    fn target_of(&self, event: &Event) -> Target {
+        let is_asked_for = || {
+            self.demand.as_ref().is_some_and(|demand| demand.borrow().asks_for(event))
+                || self.sync_filter.as_ref().is_some_and(|filter| asks_for(filter, event))
+        };
+        let has_public_topic = self.topics.iter().any(|topic| !self.private.contains(topic));
+        if !has_public_topic || !self.intake.ingest.keeps_local(event) || is_asked_for() {
+            return self.target.clone();
+        }
+
+        let mut topics = self.topics.clone();
+        topics.retain(|topic| self.private.contains(topic));
+        if topics.is_empty() { Target::FETCHED } else { Target::Topics(topics) }
+    }
+
     async fn submit(&self, event: Event, is_context: bool) -> IntakeResult {
         let demands = |test: fn(&RelayQuery, &Event) -> bool| {
             self.demand.as_ref().is_none_or(|demand| test(&demand.borrow(), &event))
@@ -408,10 +428,12 @@ impl IntakeSource {
         let cost = (is_context && !is_own).then(|| budget::cost(&event));
 
         let origin = Origin::Upstream { stream: self.stream.clone(), url: self.url.clone() };
-        let target = self.target.clone();
+        let target = self.target_of(&event);
         let Event { id, pubkey, created_at, .. } = event;
         // Reconciliations leave these out. A deletion request may name private events.
-        let is_hidden = kinds::is_for_parties_only(event.kind) || event.kind == kinds::DELETION;
+        let is_hidden = kinds::is_for_parties_only(event.kind)
+            || event.kind == kinds::DELETION
+            || target != self.target;
         let is_early = created_at > unix_now();
         if is_early && created_at > self.takes_until() {
             self.too_early

@@ -134,6 +134,7 @@ impl UpstreamRelay {
                 url,
                 target: if local { Target::FETCHED } else { Target::Topics(topics.clone()) },
                 demand: Some(demand.clone()),
+                sync_filter: None,
                 context,
                 topics,
                 seen,

@@ -198,10 +198,29 @@ impl RelayQuery {
         queries.any(|query| query.has_posts() && query.names_author(author))
     }
 
+    /// See [`asks_for`].
+    pub fn asks_for(&self, event: &Event) -> bool {
+        self.wanted
+            .iter()
+            .any(|wanted| asks_for(wanted.concerning.as_ref().unwrap_or(&wanted.filter), event))
+    }
+
     /// Whether any query accepts the event.
     pub fn accepts(&self, event: &Event) -> bool {
         self.wanted.iter().any(|wanted| wanted.accepts(event))
     }
+}
+
+/// Whether a filter names what a draft, a wallet or a group's event is, and does not merely happen to match it.
+pub(crate) fn asks_for(filter: &Filter, event: &Event) -> bool {
+    let lists = |kind| filter.kinds.as_ref().is_some_and(|listed| listed.contains(&kind));
+    let names_group = filter.tags.iter().any(|(letter, _)| *letter == b'h');
+
+    filter.ids.is_some()
+        || match kinds::personal_kind(event) {
+            Some(kind) => lists(kind),
+            None => names_group || lists(event.kind),
+        }
 }
 
 /// Whether a filter has no ids, and at most one of authors, kinds and tags. Against scrapers, some relays answer a

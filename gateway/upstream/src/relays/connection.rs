@@ -125,8 +125,8 @@ impl Connection {
     }
 
     fn fitted(&self, filter: &Filter) -> Fitted {
-        let max_bytes = self.limits().bytes;
-        self.treatment().lock().limits.fit(filter, max_bytes)
+        let limits = self.limits();
+        self.treatment().lock().limits.fit(filter, &limits)
     }
 
     /// Whether its requests come out of a small allowance, and should be few.

@@ -18,17 +18,15 @@ pub async fn load_or_create(secrets: &dyn SecretStore) -> Result<Arc<Keys>, Secr
             "the secret {NAME:?} is not a valid Nostr key; replace or delete it"
         ))
     };
-    if let Some(secret) = secrets.get(NAME).await? {
-        let key = SecretKey::from_slice(secret.bytes()).map_err(|_| broken())?;
-        return Ok(Arc::new(Keys::new(key)));
+    if secrets.get(NAME).await?.is_none() {
+        let secret = Secret::new(Keys::generate().secret_key().as_secret_bytes().to_vec());
+        secrets.set(NAME, secret).await?;
     }
-    let keys = Keys::generate();
-    let secret = Secret::new(keys.secret_key().as_secret_bytes().to_vec());
-    secrets.set(NAME, secret.clone()).await?;
-    match secrets.get(NAME).await? {
-        Some(kept) if kept == secret => Ok(Arc::new(keys)),
-        _ => Err(broken()),
-    }
+
+    // A command that ran beside this one may have saved its key last.
+    let secret = secrets.get(NAME).await?.ok_or_else(broken)?;
+    let key = SecretKey::from_slice(secret.bytes()).map_err(|_| broken())?;
+    Ok(Arc::new(Keys::new(key)))
 }
 
 #[cfg(test)]

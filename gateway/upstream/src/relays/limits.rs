@@ -149,18 +149,21 @@ impl LearnedLimits {
             events: lowest(events, Limit::Events).map(|max| max as u64),
             kinds: self.get(Limit::Kinds).unwrap_or(usize::MAX),
             ids: self.get(Limit::Ids).unwrap_or(usize::MAX),
-            tag_values: self.get(Limit::TagValues).unwrap_or(usize::MAX),
+            tag_values: lowest(announced.max_tag_values(), Limit::TagValues).unwrap_or(usize::MAX),
         }
     }
 
     /// Cuts a filter into several that the relay accepts, and that together match the same events, apart from
     /// values that it refuses.
-    pub fn fit(&self, filter: &Filter, max_bytes: usize) -> Fitted {
+    pub fn fit(&self, filter: &Filter, limits: &RequestLimits) -> Fitted {
         let lists = List::all_of(filter);
         let (allowed, left_out) = self.without_refused_values(filter, &lists);
         let mut open = vec![allowed];
         for list in &lists {
-            let max = self.get(Limit::of(*list)).unwrap_or(usize::MAX);
+            let max = match list {
+                List::Tag(_) => limits.tag_values,
+                _ => self.get(Limit::of(*list)).unwrap_or(usize::MAX),
+            };
             open = open.iter().flat_map(|piece| list.chunks(piece, max)).collect();
         }
         open.reverse();
@@ -168,7 +171,7 @@ impl LearnedLimits {
         while let Some(piece) = open.pop() {
             let longest = lists.iter().copied().max_by_key(|list| list.len(&piece));
             match longest {
-                Some(list) if list.len(&piece) > 1 && length(&piece) > max_bytes => {
+                Some(list) if list.len(&piece) > 1 && length(&piece) > limits.bytes => {
                     let halves = list.chunks(&piece, list.len(&piece).div_ceil(2));
                     open.extend(halves.into_iter().rev());
                 }

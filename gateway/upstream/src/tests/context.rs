@@ -94,6 +94,29 @@ async fn stored_notes_get_their_context_when_it_is_turned_on_and_after_a_pause()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_later_version_replaces_an_article_although_it_lacks_the_hashtag() {
+    for (age_s, is_away) in [(3_600, false), (3_600, true), (20 * 86_400, true)] {
+        let (gateway, author) = (Gateway::start().await, Keys::generate());
+        let for_sale = aged(&author, 30_402, &[&["d", "bike"], CATS], age_s);
+        let relay = Relay::new(Script::default(), std::slice::from_ref(&for_sale));
+        let streams = [bridge(&relay, json!({}))];
+        gateway.apply(&streams).await;
+        complete(&gateway).await;
+        gateway.has_exactly("town", &[for_sale]).await;
+
+        if is_away {
+            gateway.apply(&[]).await;
+            sleep(Duration::from_secs(2 * 86_400)).await;
+        }
+        let sold = aged(&author, 30_402, &[&["d", "bike"]], 0);
+        relay.publish(&sold);
+        relay.publish(&aged(&author, 30_402, &[&["d", "other"]], 0));
+        gateway.apply(&streams).await;
+        gateway.has_exactly("town", &[sold]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_old_note_gets_its_context_although_the_stream_stops_before_it_could_ask() {
     for age_s in [2 * 86_400, 20 * 86_400] {
         let gateway = Gateway::start().await;

@@ -228,10 +228,8 @@ async fn an_event_that_ends_the_connection_is_given_up() {
 
     let (result, counts) =
         sync_as(&gateway, up(&synced, None), Some(nostr_sdk::Keys::generate())).await;
-    assert!(
-        result.is_ok() && counts["sent"] == 5 && counts["not_taken"] == 1,
-        "{result:?} {counts}"
-    );
+    assert!(matches!(result, Err(RelaySyncError::Rejected { events: 1 })), "{result:?}");
+    assert!(counts["sent"] == 5 && counts["not_taken"] == 1, "{counts}");
 }
 
 #[tokio::test(start_paused = true)]

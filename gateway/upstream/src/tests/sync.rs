@@ -156,3 +156,23 @@ async fn sync_respects_relay_limits() {
     let counts = sync(&gateway, SyncRequest { topic: None, ..down(&relay) }).await;
     assert_eq!([&counts["added"], &counts["refused"]], [20, 1_100], "{counts}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_filter_that_the_relay_ignores_makes_the_sync_incomplete() {
+    let author = Keys::generate();
+    let note = events::event(&author, 1, "old", &[], events::now() - 1_000);
+    let mut script = Script::default();
+    script.habits.limits_scrapers = true;
+    let (gateway, relay) = (Gateway::start().await, Relay::new(script, &[note]));
+
+    for (filter, is_complete) in [
+        (json!({"authors": [author.public_key()]}), false),
+        (json!({"authors": [Keys::generate().public_key()]}), true),
+        (json!({"authors": [author.public_key()], "kinds": [1]}), true),
+    ] {
+        let request =
+            SyncRequest { filter: Filter::parse(&filter.to_string()).unwrap(), ..down(&relay) };
+        let (result, counts) = try_sync(&gateway, request).await;
+        assert_eq!(result.is_ok(), is_complete, "{filter}: {result:?} {counts}");
+    }
+}

@@ -180,7 +180,7 @@ impl Session {
         filters
             .iter()
             .filter(|filter| habits.skips(filter).is_none())
-            .flat_map(|filter| store.matching(filter, limit, &habits))
+            .flat_map(|filter| store.matching(&habits.looked_up(filter), limit, &habits))
             .filter(|stored| Some(stored.event.kind.as_u16()) != habits.hidden_kind)
             .collect()
     }

@@ -41,6 +41,11 @@ impl RemoteLimits {
     pub fn is_strfry(&self) -> bool {
         self.software.as_ref().is_some_and(|software| software.contains("strfry"))
     }
+
+    /// The values in a tag's list that the relay looks up. chorus silently ignores all after the first.
+    pub fn max_tag_values(&self) -> Option<usize> {
+        self.software.as_ref().is_some_and(|software| software.contains("chorus")).then_some(1)
+    }
 }
 
 /// Whether there is a NIP-11 document.

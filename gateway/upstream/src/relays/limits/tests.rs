@@ -4,6 +4,11 @@ use nostr_gateway_protocol::PublicKey;
 
 use super::*;
 
+fn fit(learned: &LearnedLimits, filter: &Filter, bytes: usize) -> Fitted {
+    learned
+        .fit(filter, &RequestLimits { bytes, ..learned.with_announced(&RemoteLimits::default()) })
+}
+
 fn learned(limits: &[(Limit, usize)]) -> LearnedLimits {
     let mut learned = LearnedLimits::new();
     for (limit, max) in limits {
@@ -27,7 +32,7 @@ fn a_filter_is_cut_into_filters_that_match_the_same() {
         tags: vec![(b't', values.clone())],
         ..Filter::default()
     };
-    let pieces = learned(&[(Limit::TagValues, 30)]).fit(&filter, 2_000).pieces;
+    let pieces = fit(&learned(&[(Limit::TagValues, 30)]), &filter, 2_000).pieces;
     let mut pairs = Vec::new();
     for piece in &pieces {
         assert!(length(piece) <= 2_000 && piece.tags[0].1.len() <= 30);
@@ -38,7 +43,7 @@ fn a_filter_is_cut_into_filters_that_match_the_same() {
     pairs.sort();
     let all = keys.iter().flat_map(|key| values.iter().map(|value| (*key, value.clone())));
     assert!(pairs.into_iter().eq(all), "each pair once");
-    assert_eq!(learned(&[]).fit(&filter, 1 << 20).pieces, [filter]);
+    assert_eq!(fit(&learned(&[]), &filter, 1 << 20).pieces, [filter]);
 }
 
 #[test]
@@ -47,11 +52,11 @@ fn only_refused_values_are_left_out() {
     let filter = of(r##"{"kinds":[1,4],"#t":["a","long"]}"##);
     let mut limits = learned(&[(Limit::ValueBytes, 3)]);
     limits.refuse_value(List::Kinds.value_key(&filter, 1));
-    let Fitted { pieces, left_out } = limits.fit(&filter, 1_000);
+    let Fitted { pieces, left_out } = fit(&limits, &filter, 1_000);
     assert_eq!((pieces, left_out), (vec![of(r##"{"kinds":[1],"#t":["a"]}"##)], 2));
-    assert_eq!(limits.fit(&of(r##"{"#t":["long"]}"##), 1_000).pieces, []);
+    assert_eq!(fit(&limits, &of(r##"{"#t":["long"]}"##), 1_000).pieces, []);
     let other_shape = of(r#"{"kinds":[1,4]}"#);
-    assert_eq!(limits.fit(&other_shape, 1_000).pieces, [other_shape]);
+    assert_eq!(fit(&limits, &other_shape, 1_000).pieces, [other_shape]);
 }
 
 #[test]

@@ -90,7 +90,8 @@ pub(in crate::relays) fn read(accepted: bool, message: &str) -> OkMeaning {
         "invalid" => OkMeaning::Refused(PublishRefusal::Invalid),
         "pow" => OkMeaning::Refused(PublishRefusal::Pow),
         "deleted" | "mute" => OkMeaning::Refused(PublishRefusal::Blocked),
-        "error" => OkMeaning::Unclear(PublishRefusal::Error),
+        // The second is strfry's, for example with a full database.
+        "error" | "write error" => OkMeaning::Unclear(PublishRefusal::Error),
         "restricted" => OkMeaning::Unclear(PublishRefusal::Restricted),
         "auth-required" => OkMeaning::Unclear(PublishRefusal::AuthRequired),
         "blocked" | "banned" => OkMeaning::Unclear(PublishRefusal::Blocked),
@@ -113,6 +114,7 @@ mod tests {
             (false, "error: Event was previously replaced", Duplicate),
             (false, "rate-limited: slow there chief", RateLimited),
             (false, "error: could not connect to the database", Unclear(PublishRefusal::Error)),
+            (false, "Write error: mdb_put: MDB_MAP_FULL", Unclear(PublishRefusal::Error)),
             (false, "banned: too many rate-limit violations, try again later", RateLimited),
             (false, "restricted: not allowed to write", Unclear(PublishRefusal::Restricted)),
             (

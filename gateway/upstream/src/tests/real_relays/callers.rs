@@ -151,8 +151,7 @@ pub async fn sync_up(scene: &Scene) {
     let request = SyncRequest { filter: parse(&filter), ..up(&scene.relay, None) };
     run_command(scene, "sync up", &sample, async || {
         let (result, counts) = sync_as(&scene.gateway, request.clone(), None).await;
-        let is_complete = result.is_ok() && counts["not_taken"] == 0;
-        let claim = if is_complete { Claim::Complete } else { Claim::Incomplete };
+        let claim = if result.is_ok() { Claim::Complete } else { Claim::Incomplete };
         Progress {
             claim,
             status: json!([format!("{result:?}"), counts]),

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::{
     DAY, HOUR, MINUTE,
     samples::{REFUSED_CONTENT, REFUSED_KIND, REFUSED_VALUE},
 };
-use crate::tests::scripted::{Failure, Habits, Outage, Script, UNCLEAR_REFUSAL};
+use crate::tests::scripted::{Document, Failure, Habits, Outage, Script, UNCLEAR_REFUSAL};
 
 const BANNED: &str = "banned: too many rate-limit violations, try again later";
 /// Without it, all work would be done in one instant, before any failure could interrupt it.
@@ -35,6 +37,17 @@ impl Habit {
 
     pub fn khatru_sql() -> Self {
         Self::new("khatru with an SQL store", sql_limits)
+    }
+
+    fn chorus() -> Self {
+        let mut chorus = Self::new("chorus", |habits| {
+            habits.max_event_limit = Some(100);
+            habits.closes_ids = true;
+            habits.reads_first_tag_value = true;
+        });
+        chorus.script.document =
+            Document::Json(json!({"software": "chorus", "supported_nips": [1, 11]}));
+        chorus
     }
 
     pub fn max_connections(max: u64) -> Self {
@@ -111,10 +124,7 @@ fn of_requests() -> Vec<Habit> {
             sql_limits(habits);
             habits.skips_silently = true;
         }),
-        Habit::new("chorus", |habits| {
-            habits.max_event_limit = Some(100);
-            habits.closes_ids = true;
-        }),
+        Habit::chorus(),
         Habit::new("khatru's rate limit, nearly used up", |habits| habits.filters_left = Some(1)),
         Habit::new("strfry", |habits| habits.max_value_bytes = Some(255)),
         Habit::new("refuses a value", |habits| habits.refused_value = Some(REFUSED_VALUE.into())),

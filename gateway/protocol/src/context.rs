@@ -37,7 +37,7 @@ const REPORT: u16 = 1_984;
 pub enum Want {
     /// The event itself.
     Event(Reference),
-    /// The events that answer it. For an address, also its later versions.
+    /// The events that answer it.
     Answers(Reference),
 }
 
@@ -59,9 +59,14 @@ impl Want {
 
     /// The wants that this event satisfies: those for itself, and those for the answers to its targets.
     pub fn met_by(event: &Event) -> impl Iterator<Item = Self> + use<> {
+        names(event).map(Self::Event).chain(answered(event).into_iter().map(Self::Answers))
+    }
+
+    /// Like [`Self::met_by`], and a version also counts as an answer to its address, because a stream's filter may no
+    /// longer match it. Not for neighbors, which count an event that they have not asked for as a violation.
+    pub fn met_at_relay(event: &Event) -> impl Iterator<Item = Self> + use<> {
         let own_address = names(event).filter(|name| matches!(name, Reference::Address(_)));
-        let answers = answered(event).into_iter().chain(own_address).map(Self::Answers);
-        names(event).map(Self::Event).chain(answers)
+        Self::met_by(event).chain(own_address.map(Self::Answers))
     }
 
     pub const fn reference(&self) -> &Reference {
@@ -156,7 +161,7 @@ pub(crate) fn is_valid(reference: &Reference) -> bool {
     }
 }
 
-/// Filters for these parts. They may match further events, so check with [`Want::met_by`].
+/// Filters for these parts. They may match further events, so check with [`Want::met_at_relay`].
 pub fn filters(wants: &[Want]) -> Vec<Filter> {
     let mut ids = Vec::new();
     let mut with_identifier = Vec::new();
@@ -246,7 +251,7 @@ mod tests {
             (bob.sign(3, 10_003, &[&["e", &id]], ""), false),
             (bob.sign(3, 1, &[&["q", &id]], ""), false),
         ] {
-            let is_met = Want::met_by(&event).any(|want| wants.contains(&want));
+            let is_met = Want::met_at_relay(&event).any(|want| wants.contains(&want));
             let matches = filters(&wants).iter().any(|filter| filter.matches(&event));
             assert_eq!((is_met, matches), (belongs, belongs), "{}", event.json());
         }

@@ -323,7 +323,7 @@ impl RulesFingerprint {
 }
 
 /// Returns a blocking function that tells the store which lists the plugins use.
-fn used_lists_updater(
+pub(super) fn used_lists_updater(
     plugins_dir: PathBuf,
     data_dir: PathBuf,
     budgets: Budgets,

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use super::gateway_core::{Activity, GatewayCore, private_topics, rejoin};
+use super::gateway_core::{Activity, GatewayCore, private_topics, rejoin, used_lists_updater};
 use crate::{
     audit::Audit,
     commands::{Gateway, Needs},
     config::Config,
     data_dir::DataDir,
     metrics::Metrics,
-    relay, secrets,
+    pipeline::EventWriter,
+    plugins, relay, secrets,
     store::{Store, StoreSetup, refusals::RefusalLog},
+    tasks,
 };
 
 /// The open data directory with the parts that a command needs. It stays locked until this is dropped, and
@@ -34,6 +36,11 @@ impl Offline {
         let path = data_dir.path().to_owned();
         if needs == Needs::Store {
             let store = Store::open(&path, &config.storage, StoreSetup::default(), metrics).await?;
+
+            // If the command removes one of these lists, what its plugin has rejected must be kept back.
+            let plugins_dir = plugins::dir(&config.plugins, &path).0;
+            tasks::blocking(used_lists_updater(plugins_dir, path.clone(), store.budgets())).await?;
+
             let gateway = Gateway {
                 store: Arc::new(store),
                 refusals: RefusalLog::new(&path, config.storage.max_refusals),

@@ -208,12 +208,11 @@ async fn creating_and_joining_a_private_topic_recommend_isolation_while_it_is_of
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reload_says_if_routes_to_a_private_topic_wait_for_the_restart() {
     for (topic, waits) in [("family", false), ("diary", true)] {
-        let gateway = home(false).await;
+        let mut gateway = home(false).await;
         let tables = format!(
-            "\n[[private_topic]]\nname = '{topic}'\n[[route]]\nfilter = {{ kinds = [30023] }}\ntopics = ['{topic}']\n"
+            "[[private_topic]]\nname = '{topic}'\n[[route]]\nfilter = {{ kinds = [30023] }}\ntopics = ['{topic}']\n"
         );
-        let settings = std::fs::read_to_string(gateway.config_file()).unwrap();
-        std::fs::write(gateway.config_file(), settings + &tables).unwrap();
+        gateway.configure(|builder| builder.table(&tables));
 
         let reloaded = gateway.command(&["config", "reload"]).await;
         let output = reloaded.stdout + &reloaded.stderr;

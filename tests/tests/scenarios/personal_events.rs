@@ -183,3 +183,19 @@ async fn a_relays_drafts_and_groups_enter_a_public_topic_only_if_the_filter_asks
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_answer_to_a_direct_message_stays_here_also_without_a_private_topic() {
+    let gateway = builder("gateway").start().await;
+    let (sender, recipient) = (Keys::generate(), Keys::generate());
+    let message = event(&sender, 4, "sealed", &[&["p", &recipient.public_key().to_hex()]], now());
+    let public = note(&sender, "public");
+    let [to_message, to_public] =
+        [&message, &public].map(|to| event(&recipient, 7, "+", &[&["e", &to.id.to_hex()]], now()));
+
+    let mut client = RawClient::connect_as(&gateway.url(), &[&sender, &recipient]).await;
+    for sent in [&message, &public, &to_message, &to_public] {
+        client.publish_accepted(sent).await;
+    }
+    assert_eq!(in_topic(&gateway, "town").await, events::ids([&public, &to_public]));
+}

@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::{
     private_people::{SOON, friend, members_until, run},
     private_topics::{becomes, builder, epoch, held, home, notes, publish, reaches_epoch},
+    removals::support,
 };
 
 async fn backup(gateway: &Gateway) -> String {
@@ -45,7 +46,7 @@ async fn a_restore_keeps_what_only_moves_forward() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_local_event_that_became_private_after_the_backup_stays_private() {
-    let mut admin = home(None).await;
+    let mut admin = support::admin().await;
     let old = events::event(&Keys::generate(), 1, "old", &[], events::now() - 3_600);
     let (is_accepted, remark) = RawClient::connect(&admin.url()).await.publish(&old).await;
     assert!(is_accepted && remark.starts_with("stored here only"), "{remark}");
@@ -53,7 +54,7 @@ async fn a_local_event_that_became_private_after_the_backup_stays_private() {
 
     // Once a member has confirmed it, the restore does not keep it for being unsent.
     run(&admin, &format!("share {} --topic den", old.id)).await;
-    let mut member = friend(&admin, "member").await;
+    let [mut member] = support::members(&admin, ["member"]).await;
     becomes(&member, std::slice::from_ref(&old)).await;
     run(&admin, "topic sync den").await;
     member.interrupt().await;
@@ -61,9 +62,11 @@ async fn a_local_event_that_became_private_after_the_backup_stays_private() {
     run(&admin, &format!("restore {file} --force")).await;
 
     let admin = admin.restart().await;
-    assert_eq!(held(&admin).await, [old.id.to_hex()]);
     let mut page = RawClient::connect_from_page(&admin.url(), "https://other.example").await;
     assert_eq!(page.count(&[json!({"ids": [old.id]})]).await, 0);
+
+    let _member = member.restart().await;
+    becomes(&admin, &[old]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

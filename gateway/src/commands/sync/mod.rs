@@ -120,19 +120,23 @@ impl Command for RelaySync {
                 _ = tick.tick() => steps.send(counts.stats()).await,
             }
         };
-        let error = match result {
-            Some(Ok(())) => {
-                // A stream's relay may have returned only part of the events of one second; this has the rest.
-                if let Some(running) = gateway.running.as_ref().filter(|_| down && !dry_run) {
-                    running.streams.synced(&address, since);
-                }
 
-                let mut counts = counts.stats();
-                if up {
-                    self.count_left_out(gateway, &mut counts.left_out).await?;
-                }
-                return Ok(counts);
+        // A run whose only fault is that the relay has rejected events has still done everything.
+        if let Some(Ok(()) | Err(RelaySyncError::Rejected { .. })) = result {
+            // A stream's relay may have returned only part of the events of one second; this has the rest.
+            if let Some(running) = gateway.running.as_ref().filter(|_| down && !dry_run) {
+                running.streams.synced(&address, since);
             }
+
+            if up {
+                let mut left_out = counts.stats().left_out;
+                self.count_left_out(gateway, &mut left_out).await?;
+                counts.set_left_out(left_out);
+            }
+        }
+
+        let error = match result {
+            Some(Ok(())) => return Ok(counts.stats()),
             Some(Err(error @ RelaySyncError::TooMany)) => CommandError::refused(error),
             Some(Err(error)) => CommandError::failed(error),
             None => CommandError::failed("the task stopped unexpectedly"),

@@ -37,10 +37,21 @@ impl Store {
         // A copy from a client or a relay does not make a private event public, whichever replica has that.
         let is_from_relay = matches!(origin, Origin::Upstream { .. });
         let may_be_at_replica = (origin.is_explicit() || is_from_relay) && self.is_replica();
+        // Any gateway may have direct messages. This hot path looks for nothing else.
+        let may_be_stored = |id: &EventId| memory.ids.may_contain(prefix(&id.0));
+        let mut named_ids = Vec::new();
+        if origin.is_explicit() && !may_be_private {
+            named_ids.extend(references::of(event).into_iter().filter_map(|name| match name {
+                Reference::Id(id) => Some(id).filter(may_be_stored),
+                Reference::Address(_) => None,
+            }));
+        }
+
         if !may_be_private
+            && named_ids.is_empty()
             && !may_be_at_replica
             && !affects
-            && !memory.ids.may_contain(prefix(&event.id.0))
+            && !may_be_stored(&event.id)
         {
             return Ok(Related::default());
         }
@@ -49,6 +60,9 @@ impl Store {
             let mut related = affected(&snapshot, memory, event)?;
             if related.present.is_none() {
                 related.present = stored(&snapshot, memory, &event.id)?;
+            }
+            for id in &named_ids {
+                related.answered.extend(direct_message(&snapshot, id)?);
             }
             if may_be_private {
                 if related.present.is_none() {
@@ -101,6 +115,16 @@ fn stored(
     }
     let row = event_rows::row_of(connection, id)?;
     row.map(|row| audience::placement_of(connection, row)).transpose()
+}
+
+/// The placement of a stored event that is only for its parties.
+fn direct_message(connection: &Connection, id: &EventId) -> rusqlite::Result<Option<Placement>> {
+    match event_rows::row_of(connection, id)? {
+        Some(row) if audience::of_row(connection, row)? == Audience::Parties => {
+            audience::placement_of(connection, row).map(Some)
+        }
+        _ => Ok(None),
+    }
 }
 
 /// The placement of a private event that was refused or removed, or that waits for its review.

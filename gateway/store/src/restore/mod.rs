@@ -28,7 +28,7 @@ impl Store {
         &self,
         mut keys: Vec<(EventId, Vec<TopicName>)>,
         same: &BTreeSet<TopicName>,
-    ) -> Result<Vec<(Event, Vec<TopicName>)>, StoreError> {
+    ) -> Result<Vec<Event>, StoreError> {
         keys.iter_mut().for_each(|(_, topics)| topics.retain(|topic| same.contains(topic)));
         let local = Arc::new(Mutex::new(Vec::new()));
         let found = local.clone();
@@ -41,7 +41,7 @@ impl Store {
                     continue;
                 };
                 if matches!(audience::of_row(connection, row)?, Audience::Local(_)) {
-                    found.lock().push((event_rows::read_event(connection, row)?, topics.clone()));
+                    found.lock().push(event_rows::read_event(connection, row)?);
                 }
             }
             Ok(keys.len())

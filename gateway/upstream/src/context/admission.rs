@@ -58,7 +58,7 @@ impl Session<'_> {
     ) -> Result<BTreeSet<PublicKey>, BackfillError> {
         let stream = &self.context.stream;
         let source = &self.relay.source;
-        let wants_of = |event: &Event| Vec::from_iter(Want::met_by(event).filter(&is_wanted));
+        let wants_of = |event: &Event| Vec::from_iter(Want::met_at_relay(event).filter(&is_wanted));
         // `IntakeSource::submit` drops a deletion request whose target is not stored.
         let is_wanted_request = |event: &Event| {
             kinds::is_request(event.kind) && people::wants_of(event.pubkey).iter().any(&is_wanted)

@@ -81,12 +81,14 @@ impl Session<'_> {
         });
         // Each request has wants of one shape, so that the length of the response says something about its filters.
         for mut rest in wants.chunk_by(|a, b| shape(a) == shape(b)) {
-            let mut size = self.max_values();
+            let is_by_tag = matches!(rest.first(), Some(Want::Answers(_)));
+            let max_size = || if is_by_tag { self.max_tag_values() } else { self.max_values() };
+            let mut size = max_size();
             while rest
                 .first()
                 .is_some_and(|want| !self.refused_shapes.lock().contains(&shape(want)))
             {
-                let batch = &rest[..size.clamp(1, self.max_values()).min(rest.len())];
+                let batch = &rest[..size.clamp(1, max_size()).min(rest.len())];
                 let BatchResult { count, is_cut } =
                     self.fetch_batch(batch, since, priority, &mut authors).await?;
                 if is_cut && batch.len() > 1 {

@@ -62,7 +62,7 @@ impl Session<'_> {
         large: &mut Vec<Vec<Filter>>,
         is_rebuilt: bool,
     ) -> Vec<Vec<Filter>> {
-        let max_values = self.max_values();
+        let (max_values, max_tag_values) = (self.max_values(), self.max_tag_values());
         let max_subscriptions = self.max_subscriptions();
         let mut watched = self.watched.lock();
         let since = watched.people_since;
@@ -73,7 +73,7 @@ impl Session<'_> {
             let people = Vec::from_iter(BTreeSet::from_iter(wants.iter().filter_map(person_of)));
             let wants =
                 Vec::from_iter(wants.iter().filter(|want| person_of(want).is_none()).cloned());
-            let filters = wants.chunks(max_values).flat_map(context::filters);
+            let filters = wants.chunks(max_tag_values).flat_map(context::filters);
             Vec::from_iter(filters.chain(by_person(&people)))
         };
         // One subscription stays free for new notes, unless there is only one.
@@ -90,7 +90,7 @@ impl Session<'_> {
         let mut by_author = Vec::new();
         if (1..MAX_NAMED).contains(&authors.len()) {
             let answers = |keys: &[String]| context::answers_by(b'p', keys.into());
-            by_author.extend(authors.chunks(max_values).flat_map(answers));
+            by_author.extend(authors.chunks(max_tag_values).flat_map(answers));
         }
         let mut with_people = by_author.clone();
         if !with_people.is_empty() {

@@ -106,10 +106,14 @@ impl<'r> Session<'r> {
         }
     }
 
-    /// How many notes one filter names.
+    /// How many ids or authors one filter names.
     pub fn max_values(&self) -> usize {
-        let limits = self.client.limits();
-        MAX_VALUES.min(limits.bytes / BYTES_PER_VALUE).min(limits.tag_values).max(1)
+        (self.client.limits().bytes / BYTES_PER_VALUE).clamp(1, MAX_VALUES)
+    }
+
+    /// How many notes or people one filter names in a tag.
+    pub fn max_tag_values(&self) -> usize {
+        self.max_values().min(self.client.limits().tag_values).max(1)
     }
 
     /// Live subscriptions. One more stays free for short requests.

@@ -146,6 +146,10 @@ impl SharedSyncCounts {
         self.change().clone()
     }
 
+    pub fn set_left_out(&self, left_out: LeftOut) {
+        self.change().left_out = left_out;
+    }
+
     fn change(&self) -> MutexGuard<'_, SyncCounts> {
         self.0.lock()
     }

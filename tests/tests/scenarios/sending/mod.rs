@@ -200,7 +200,8 @@ table! {
         Stream, Running,           moderation::drop_moderator_of_dropped_note();
         Stream, Running,           moderation::drop_moderator();
         Stream, Running | Stopped, moderation::ban_moderator();
-        Stream, Running | Stopped, moderation::ban_author_of_list();
+        Stream, Running | Stopped, moderation::remove_used_list(Ban);
+        Stream, Running | Stopped, moderation::remove_used_list(Delete);
     }
     #[ignore = "needs faketime"]
     a_month_off_keeps_what_is_owed {

@@ -432,7 +432,7 @@ pub async fn reinstall_plugin(cell: &mut Cell, source: Source) {
     stays_until_released(cell, &rejected, &output, "blocklist").await;
 }
 
-pub async fn ban_author_of_list(cell: &mut Cell) {
+pub async fn remove_used_list(cell: &mut Cell, action: Action) {
     let curator = Keys::generate();
     let list = events::event(&curator, 10_000, "list", &[&["word", "muted"]], cell.now());
     cell.publish(&list, Withheld).await;
@@ -442,7 +442,7 @@ pub async fn ban_author_of_list(cell: &mut Cell) {
     let muted = note("muted");
     let _source = refuse_from_relay(cell, &muted, "").await;
 
-    cell.command(&format!("ban {}", curator.public_key())).await;
+    cell.command(&action.command(cell.way, &list)).await;
     cell.gateway.stop().await;
     cell.gateway.resume().await;
     let _second = add_source(cell, &muted, "second", "town", "").await;

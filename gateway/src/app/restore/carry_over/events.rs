@@ -51,8 +51,9 @@ impl Merge<'_> {
         ids: Vec<(EventId, Vec<TopicName>)>,
         same: &BTreeSet<TopicName>,
     ) -> anyhow::Result<()> {
-        for (event, topics) in self.core.store.keep_private(ids, same).await? {
-            let target = Target::Approved(Placement::private(topics));
+        for event in self.core.store.keep_private(ids, same).await? {
+            // It may have been held or rejected there, so it enters no topic until a member delivers it.
+            let target = Target::Approved(Placement::private(Vec::new()));
             let origin = Origin::unknown_client().by_operator();
             let outcome = self.core.ingest.submit(Candidate { event, origin, target }).await;
             if let Some(reason) = outcome.refusal() {

@@ -127,7 +127,7 @@ async fn an_import_into_a_stopped_gateway_goes_where_its_last_start_would_route_
         stop(home.start(&format!("run {flags}")).await).await;
 
         let note = events::note(&Keys::generate(), "diary");
-        fs::write(home.path("note.jsonl"), events::json(&note).to_string()).unwrap();
+        fs::write(home.path("note.jsonl"), events::json(&note)).unwrap();
         home.run("import note.jsonl").await;
 
         let id = note.id.to_hex();

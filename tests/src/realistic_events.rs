@@ -12,7 +12,8 @@ const MIX: [(u16, u64, &[usize]); 7] = [
     (0, 45, &[744, 834, 976, 1_338, 1_582, 3_173]),
     (10_002, 22, &[497, 509, 512, 668]),
     (3, 22, &[906, 1_914, 7_310, 18_307, 37_930, 76_564]),
-    (30_078, 4, &[367, 1_436, 30_755]),
+    // Articles stand in for app data, which enters a public topic only on request.
+    (30_023, 4, &[367, 1_436, 30_755]),
 ];
 
 /// Number of authors of events that are not replaceable.
@@ -77,7 +78,7 @@ fn one(n: usize, at: u64, authors: &[Keys]) -> Event {
             events::event(author, 1, &text(length.saturating_sub(150)), &tags, at)
         }
         1 => events::event(author, 1, &text(length), &[&["t", "nostr"]], at),
-        30_078 => events::event(author, kind, &text(length), &[&["d", &n.to_string()]], at),
+        30_023 => events::event(author, kind, &text(length), &[&["d", &n.to_string()]], at),
         // Replaceable, so each event has its own author.
         3 | 10_002 => {
             let tags: Vec<[String; 2]> = match kind {

@@ -55,7 +55,7 @@ impl Chain {
 
 /// Waits until exactly these events are there. Ignores deletion requests, because not all relays keep them.
 async fn holds(what: &str, url: &str, wanted: &[Event]) {
-    let filter = json!({"kinds": [0, 1, 3, 6, 7, 10_002, 30_023, 30_078]});
+    let filter = json!({"kinds": [0, 1, 3, 6, 7, 10_002, 30_023]});
     assert_filter_has_exactly(what, url, &filter, wanted, FLOW).await;
 }
 

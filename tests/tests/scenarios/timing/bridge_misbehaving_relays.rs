@@ -43,7 +43,7 @@ fn survived(name: &'static str, script: Script) -> Case {
 fn stream(name: &str, url: &str) -> String {
     format!(
         "[[upstream]]\nname = {name:?}\nurls = [{url:?}]\ntopics = [{name:?}]\n\
-         filter = {{ kinds = [0, 1, 3, 6, 7, 10002, 30078] }}\n"
+         filter = {{ kinds = [0, 1, 3, 6, 7, 10002, 30023] }}\n"
     )
 }
 

@@ -126,7 +126,7 @@ async fn a_chain_of_relays_and_gateways_converges() {
     assert_filter_has_exactly(
         "A",
         &chain.a.topic_url("town"),
-        &json!({"kinds": [30_023]}),
+        &json!({"kinds": [30_023], "authors": [alice.public_key()]}),
         &[article(3)],
         FLOW,
     )

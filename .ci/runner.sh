@@ -6,6 +6,8 @@ mirror=$cache/ci-mirror
 export CARGO_TARGET_DIR=${CI_TARGET:-$cache/ci-target}
 export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 export CI_RESULTS=$cache/ci-results
+# How long the processes of a run that has ended may take to clean up.
+cleanup_seconds=20
 
 fail() { echo "CI failed: $1" >&2; exit 1; }
 
@@ -56,10 +58,24 @@ in_mirror() {
 
 # run_plan PLAN...: the first process of the session. It holds the lock, which no server of a test must inherit.
 run_plan() {
-  trap 'trap "" TERM; pkill --session $$ || :' EXIT
+  trap 'trap "" TERM; end_session' EXIT
   "$@" 9>&- &
   wait $!
   stop_if_failed
+}
+
+# Ends all other processes of this session.
+end_session() {
+  # Zombies are left out: they have ended, and in a container nobody may collect them.
+  local others=(--session $$ --ignore-ancestors --runstates "D,R,S,T,t")
+  local deadline=$((SECONDS + cleanup_seconds))
+
+  # Only once, because a second signal would interrupt the scripts that clean up after the first.
+  pkill -TERM "${others[@]}" || :
+  while pgrep "${others[@]}" >/dev/null && ((SECONDS < deadline)); do sleep 0.1; done
+
+  # pkill lists the processes before it signals them, so each call misses those that start in between.
+  while pkill -KILL "${others[@]}"; do sleep 0.1; done
 }
 
 # step NAME: runs a step. A failure is recorded, and the plan goes on.

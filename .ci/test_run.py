@@ -46,6 +46,14 @@ class RunTest(unittest.TestCase):
         self.expect(0, clone, "git init")
         return clone
 
+    def clone_with_step(self, script):
+        """A clone whose step `links` is the script, and a pipe with its output that ends with its last process."""
+        alive = self.folder / "alive"
+        os.mkfifo(alive)
+        clone = self.clone({"tests/guides/links": f"#!/bin/sh\nexec >'{alive}'\n{script}\n"})
+        (clone / "tests/guides/links").chmod(0o755)
+        return clone, alive
+
     def start(self, clone, command):
         pipe = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         return subprocess.Popen(command.split(), cwd=clone, env=self.environment, **pipe)
@@ -105,10 +113,7 @@ class RunTest(unittest.TestCase):
         self.assertIn("newer than the clock", self.expect(1, self.clone({"src/answer.rs": FAULT}), ".ci/run release"))
 
     def test_the_steps_end_with_the_run(self):
-        alive = self.folder / "alive"
-        os.mkfifo(alive)
-        clone = self.clone({"tests/guides/links": f"#!/bin/sh\ntimeout 60 sh -c 'sleep 50; echo survived' >'{alive}'\n"})
-        (clone / "tests/guides/links").chmod(0o755)
+        clone, alive = self.clone_with_step("timeout 60 sh -c 'sleep 50 && echo survived'")
 
         for ending in (signal.SIGINT, signal.SIGKILL):
             with self.subTest(ending), self.start(clone, ".ci/run links") as run, alive.open() as step:
@@ -116,3 +121,16 @@ class RunTest(unittest.TestCase):
                 self.assertEqual(step.read(), "")
                 self.assertNotEqual(run.wait(), 0)
                 self.assertNotIn("CI passed", run.stdout.read())
+
+    def test_a_step_may_clean_up_and_what_is_left_is_killed(self):
+        # One process starts after the signal was sent, and one ignores it.
+        clone, alive = self.clone_with_step("""
+            trap 'sleep 1 && echo cleaned up; (sleep 50 && echo the late one survived) & exit' TERM
+            (trap '' TERM; echo ready; sleep 50 && echo the one that ignores it survived) &
+            wait
+        """)
+
+        with self.start(clone, ".ci/run links") as run, alive.open() as step:
+            self.assertEqual(step.readline(), "ready\n")
+            run.send_signal(signal.SIGKILL)
+            self.assertEqual(step.read(), "cleaned up\n")

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nostr_gateway_protocol::{Event, hex, kinds};
+use nostr_gateway_protocol::{Event, Tag, hex, kinds};
 use url::{Host, Url};
 
 use super::FileHash;
@@ -35,13 +35,15 @@ fn links(text: &str) -> impl Iterator<Item = (&str, FileHash)> {
     })
 }
 
-/// The texts of an event that can contain links: the values of its `imeta` and `url` tags, and its content.
+/// The texts of an event that can contain links. Other tags than `imeta` and `url` come last, because earlier
+/// releases do not read them, and only the first links of a note count.
 pub(super) fn texts(event: &Event) -> impl Iterator<Item = &str> {
-    let tags = event
-        .tags
-        .iter()
-        .filter(|tag| tag.first().is_some_and(|name| name == "imeta" || name == "url"));
-    tags.flatten().chain([&event.content]).map(String::as_str)
+    let describes_file =
+        |tag: &&Tag| tag.first().is_some_and(|name| name == "imeta" || name == "url");
+    let first = event.tags.iter().filter(describes_file).flatten();
+    let last = event.tags.iter().filter(move |tag| !describes_file(tag)).flatten();
+    let all = first.chain([&event.content]).chain(last);
+    all.map(String::as_str).filter(|text| text.len() > HASH_CHARS)
 }
 
 /// The files that an event names: in links, `imeta` tags (NIP-92) and `x` tags (NIP-94).
@@ -129,6 +131,15 @@ mod tests {
         assert_eq!(named(1), BTreeSet::from([[1; 32], [2; 32], [3; 32]]));
         for kind in [5, 6, 16, 1_984] {
             assert!(named(kind).is_empty(), "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_link_in_any_tag_names_its_file() {
+        let link = link(1);
+        for tag in [&["image", &link][..], &["thumb", &link, "64x64"], &["emoji", "cat", &link]] {
+            let article = Author::new(1).sign(1, 30_023, &[tag], "");
+            assert_eq!(named_by(&article), BTreeSet::from([[1; 32]]), "{tag:?}");
         }
     }
 

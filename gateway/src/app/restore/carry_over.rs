@@ -121,6 +121,9 @@ impl Merge<'_> {
         rejoin(self.core).await?;
         let is_public = |name: &TopicName| self.core.joined.contains(name.as_str());
         gossip::keep_left_topics(&*topics, &previous_topics, is_public).await?;
+        if is_later_state {
+            self.keep_public_topics(&*topics).await?;
+        }
         rejoin(self.core).await?;
         let same = self.same_topics(&previous_topics, &topics.private().await?);
         self.keep_private(private_ids.unwrap_or_default(), &same).await?;
@@ -157,6 +160,21 @@ impl Merge<'_> {
                 tracing::warn!("cannot keep the {what} of the previous data: {error}");
             })
             .ok()
+    }
+
+    /// Stays in the public topics that were joined after the backup, because they may owe events. A name that is
+    /// private in the restored data stays so.
+    async fn keep_public_topics(&self, topics: &dyn TopicStore) -> Result<(), StoreError> {
+        let joined = topics.load().await?.into_iter().map(|topic| topic.name);
+        let private = topics.private().await?.into_iter().map(|topic| topic.name);
+        let taken = BTreeSet::from_iter(joined.chain(private));
+
+        for topic in self.read("public topics", Aside::public_topics).unwrap_or_default() {
+            if !taken.contains(&topic.name) {
+                topics.save(topic).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The names that mean the same private topic in the previous and the restored data.

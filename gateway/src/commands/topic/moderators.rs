@@ -81,15 +81,15 @@ pub fn all_moderators(dir: &Path) -> Vec<(TopicName, PublicKey)> {
     moderators
 }
 
-/// Gives the plugins folder `to` the moderators of the folder `from`, except the `dropped` ones. Does nothing unless
-/// both have the plugin. Blocks.
+/// Gives the plugins folder `to` the moderators of the folder `from`, except the `dropped` ones. Installs the
+/// plugin there if they need it, and leaves its grants as they are. Blocks.
 pub fn copy(
     from: &Path,
     to: &Path,
     dropped: &[PublicKey],
     data_dir: &Path,
 ) -> Result<(), CommandError> {
-    let (Some(source), Some(target)) = (folder(from), folder(to)) else { return Ok(()) };
+    let Some(source) = folder(from) else { return Ok(()) };
 
     // Unreadable settings must not count as "no moderators".
     Settings::read(&source)?;
@@ -103,6 +103,14 @@ pub fn copy(
     for (topic, key) in moderators {
         topics.entry(topic).or_default().push(key.npub());
     }
+
+    let target = match folder(to) {
+        Some(target) => target,
+        None => {
+            let package = Package::shipped(Path::new(PLUGIN)).map_err(CommandError::failed)?;
+            package.install(to, false).map_err(CommandError::failed)?
+        }
+    };
     let mut file = SettingsFile::open(&target, data_dir)?;
     file.set(&[SETTING], Some(&json!(topics)))?;
     file.save()?;

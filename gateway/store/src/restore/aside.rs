@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, path::Path};
 
 use nostr_gateway_pipeline::{
-    PendingReview, Placement, SavedPrivateTopic, StoreError, rights::SavedRights,
+    JoinSource, PendingReview, Placement, SavedPrivateTopic, SavedTopic, StoreError,
+    rights::SavedRights,
 };
 use nostr_gateway_protocol::{
     Event, EventId, PublicKey, TopicName, kinds,
@@ -85,6 +86,15 @@ impl Aside {
                 is_left: row.get("is_left")?,
                 details: row.get("details").unwrap_or_default(),
             }))
+        })
+    }
+
+    pub fn public_topics(&self) -> Result<Vec<SavedTopic>, StoreError> {
+        self.select("SELECT name, how, joined_at FROM joined_topics WHERE NOT private", |row| {
+            let name = TopicName::new(row.get_ref(0)?.as_str()?).ok();
+            let how = JoinSource::named(row.get_ref(1)?.as_str()?);
+            let joined_at = row.get::<_, i64>(2)?.unsigned_abs();
+            Ok(name.zip(how).map(|(name, how)| SavedTopic { name, how, joined_at, private: false }))
         })
     }
 

@@ -23,6 +23,8 @@ pub enum Step {
     InPlace,
     /// Owners, guests, sites, listed keys and bans.
     Access,
+    /// The public topics that were joined after the backup.
+    Topics,
     /// Rosters, removals, secrets, and which ids are private.
     PrivateTopics,
     /// Authors' requests to delete and to vanish, and the events that wait.
@@ -58,10 +60,10 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("held_events", Merged(Step::Rows)),
     ("hidden", FromBackup),
     ("hidden_ids", FromBackup),
-    ("joined_topics", FromBackup),
+    ("joined_topics", Merged(Step::Topics)),
     ("joins", FromBackup),
     ("kept_back", Merged(Step::Sending)),
-    ("list_versions", FromBackup),
+    ("list_versions", Merged(Step::Rows)),
     ("local_users", FromBackup),
     ("memberships", FromBackup),
     ("moderation", Merged(Step::Access)),

@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
     sending::{LiveProgress, SendingStream},
 };
 use nostr_gateway_protocol::{
-    Event, EventId,
+    Event, EventId, PublicKey,
     kinds::{DELETION, VANISH},
 };
 use rusqlite::{Connection, Row};
@@ -15,13 +15,16 @@ use rusqlite::{Connection, Row};
 use super::Aside;
 use crate::{
     Store,
-    events::{audience, discarded, event_rows},
+    events::{audience, discarded, event_rows, versions},
     sending::{
         kept_back::LEFT_OUT,
         owed::{OwedEvents, OwedTo},
         remembered, removed_unsent, streams,
     },
 };
+
+/// NIP-65.
+const RELAY_LIST: u16 = 10_002;
 
 /// A stored event that has yet to leave.
 pub struct UnsentEvent {
@@ -97,12 +100,21 @@ impl Aside {
 
     /// The events that wait to be shared or delivered, those whose delivery has failed, and the owed ones that clients
     /// have published here. Oldest first.
-    pub fn unsent_events(&self) -> Result<Vec<UnsentEvent>, StoreError> {
+    ///
+    /// The relay lists of the `owners` count as such, because they say where the outbox sends.
+    pub fn unsent_events(
+        &self,
+        owners: &BTreeSet<PublicKey>,
+    ) -> Result<Vec<UnsentEvent>, StoreError> {
         let queued = "SELECT id FROM held_events UNION SELECT id FROM deliveries \
                       WHERE state IN ('pending', 'failed') AND channel <> 'stream'";
         let mut rows = BTreeSet::from_iter(
             self.select(queued, |row| event_rows::row_of(&self.0, &EventId(row.get(0)?)))?,
         );
+
+        for owner in owners {
+            rows.extend(versions::rows(&self.0, owner, RELAY_LIST, "")?);
+        }
 
         // This reads all events, and damage is a common reason for a restore.
         if let Err(error) = self.add_owed_rows(&mut rows) {

@@ -36,7 +36,9 @@ impl Merge<'_> {
         let mut streams = streams.unwrap_or_default();
         let points = streams.iter().flat_map(|stream| stream.turning_points());
         let points = BTreeSet::from_iter(points.filter(|point| *point > backup_head));
-        let mut unsent = self.read("waiting events", Aside::unsent_events).unwrap_or_default();
+        let owners = store.owners().all();
+        let mut unsent =
+            self.read("waiting events", |aside| aside.unsent_events(&owners)).unwrap_or_default();
         let mut moved = BTreeMap::new();
         for point in points.into_iter().chain([Seq::MAX]) {
             let later = unsent.split_off(unsent.partition_point(|event| event.seq <= point));

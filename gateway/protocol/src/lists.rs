@@ -51,6 +51,11 @@ pub const fn has_shrunk(before: u32, after: u32) -> bool {
     lost > 10 && lost >= before.div_ceil(3)
 }
 
+/// Whether a later version lacks much of an old one, whatever it has gained in their place.
+pub fn has_lost_much(old: &Event, later: &Event) -> bool {
+    has_shrunk(entries(old), kept_entries(old, later))
+}
+
 /// The event that brings an old version back, for its author to sign. Lists of people keep the entries that
 /// were added since, unless `exact`. Content may be encrypted, so it is never merged.
 pub fn restored(old: &Event, newest: &Event, exact: bool, now: u64) -> Value {

@@ -11,6 +11,7 @@ use crate::{
     clock::unix_now,
     deliveries::lists_of,
     pipeline::StoreError,
+    plural::pluralize,
     protocol::{Event, PublicKey, lists},
     store::owners::list_versions::ListVersion,
 };
@@ -29,8 +30,22 @@ pub struct ListHistory {
     pub shrunk_from: Option<ListVersion>,
     /// When that loss happened.
     pub shrunk_at: Option<u64>,
+    /// How many entries of `shrunk_from` are missing, if the list is not much shorter because it has others.
+    pub replaced_entries: Option<u32>,
     /// Newest first.
     pub versions: Vec<ListVersion>,
+}
+
+impl ListHistory {
+    /// Like "shrank from 40 to 2 entries".
+    pub fn loss_text(&self) -> Option<String> {
+        let before = self.shrunk_from.as_ref()?.entries;
+        let now = pluralize(self.entries.unwrap_or(0).into(), "entry", "entries");
+        Some(match self.replaced_entries {
+            Some(replaced) => format!("had {replaced} of its {before} entries replaced"),
+            None => format!("shrank from {before} to {now}"),
+        })
+    }
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -42,7 +57,12 @@ pub struct RestoredList {
 }
 
 impl OwnerService {
-    pub async fn histories(&self, owner: PublicKey) -> Result<Vec<ListHistory>, StoreError> {
+    /// The lists of an owner, each with its last loss if that happened after `losses_after`.
+    pub async fn histories(
+        &self,
+        owner: PublicKey,
+        losses_after: u64,
+    ) -> Result<Vec<ListHistory>, StoreError> {
         let mut by_address: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (address, version) in self.setup.store.list_versions(owner).await? {
             by_address.entry(address).or_default().push(version);
@@ -64,35 +84,43 @@ impl OwnerService {
                 created_at: current.as_ref().map(|current| current.created_at),
                 shrunk_from: None,
                 shrunk_at: None,
+                replaced_entries: None,
                 versions,
             };
             if let Some(current) = current {
-                (history.shrunk_from, history.shrunk_at) =
-                    self.find_loss(&current, &history.versions).await?.unzip();
+                self.find_loss(&mut history, &current, losses_after).await?;
             }
             histories.push(history);
         }
         Ok(histories)
     }
 
-    /// The version before the last sudden loss that is not undone, and when that happened. Other entries that were added
-    /// since do not undo it.
+    /// Notes the last sudden loss that is not undone. Other entries that were added since do not undo it.
     async fn find_loss(
         &self,
+        history: &mut ListHistory,
         current: &Event,
-        versions: &[ListVersion],
-    ) -> Result<Option<(ListVersion, u64)>, StoreError> {
-        let (mut next, mut at) = (lists::entries(current), current.created_at);
-        for version in versions {
-            if lists::has_shrunk(version.entries, next)
-                && let Some(old) = self.setup.store.list_version(version.version).await?
-                && lists::has_shrunk(version.entries, lists::kept_entries(&old, current))
-            {
-                return Ok(Some((version.clone(), at)));
+        losses_after: u64,
+    ) -> Result<(), StoreError> {
+        let mut successor = None;
+        for version in &history.versions {
+            let next = successor.as_ref().unwrap_or(current);
+            if next.created_at <= losses_after {
+                break;
             }
-            (next, at) = (version.entries, version.created_at.cast_unsigned());
+            let Some(old) = self.setup.store.list_version(version.version).await? else { continue };
+
+            if lists::has_lost_much(&old, next) && lists::has_lost_much(&old, current) {
+                let is_shorter = lists::has_shrunk(version.entries, lists::entries(current));
+                let missing = version.entries.saturating_sub(lists::kept_entries(&old, current));
+                history.shrunk_from = Some(version.clone());
+                history.shrunk_at = Some(next.created_at);
+                history.replaced_entries = (!is_shorter).then_some(missing);
+                break;
+            }
+            successor = Some(old);
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Returns the event to sign. Without a version, restores the one before the last sudden loss, or else the previous one.
@@ -109,7 +137,7 @@ impl OwnerService {
                 "no such version of {name:?} is kept; see `nostr-gateway lists`"
             ))
         };
-        let mut histories = self.histories(owner).await?.into_iter();
+        let mut histories = self.histories(owner, 0).await?.into_iter();
         let history = histories.find(|history| history.name == name).ok_or_else(unknown)?;
         let chosen = match version {
             Some(version) => history.versions.iter().find(|kept| kept.version == version),

@@ -3,12 +3,9 @@
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::OwnerService;
-use crate::{
-    pipeline::{
-        StoreError,
-        problems::{Problem, ProblemCode, ProblemSource, Resolution},
-    },
-    plural::pluralize,
+use crate::pipeline::{
+    StoreError,
+    problems::{Problem, ProblemCode, ProblemSource, Resolution},
 };
 
 impl ProblemSource for OwnerService {
@@ -69,7 +66,7 @@ impl OwnerService {
         let Some(list) = lists.into_iter().max_by_key(|list| list.shrunk_at) else {
             return Ok(None);
         };
-        let (Some(shrunk_at), Some(before)) = (list.shrunk_at, &list.shrunk_from) else {
+        let (Some(shrunk_at), Some(loss)) = (list.shrunk_at, list.loss_text()) else {
             return Ok(None);
         };
         if store.dismissed_until(ProblemCode::ListShrunk, "").await? >= Some(shrunk_at) {
@@ -77,11 +74,7 @@ impl OwnerService {
         }
         // The identifier of a set may name a person.
         let name = list.name.split(':').next().unwrap_or_default();
-        let entries = pluralize(list.entries.unwrap_or(0).into(), "entry", "entries");
-        let effect = format!(
-            "a list of an owner has lost much: {name} shrank from {} to {entries}",
-            before.entries
-        );
+        let effect = format!("a list of an owner has lost much: {name} {loss}");
         let (remedy, command) = match store.owners().all().len() {
             1 => ("`lists restore` brings them back, or dismiss this; see the versions", "lists"),
             _ => ("`owner list` shows whose it is; restore or dismiss it", "lists --owner NPUB"),

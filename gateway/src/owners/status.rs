@@ -93,8 +93,8 @@ impl OwnerService {
         &self,
         owner: PublicKey,
     ) -> Result<Vec<ListHistory>, StoreError> {
-        let mut shrunk = self.histories(owner).await?;
-        shrunk.retain(|list| list.shrunk_at.is_some_and(|at| at + WARN_FOR_S > unix_now()));
+        let mut shrunk = self.histories(owner, unix_now().saturating_sub(WARN_FOR_S)).await?;
+        shrunk.retain(|list| list.shrunk_at.is_some());
         Ok(shrunk)
     }
 

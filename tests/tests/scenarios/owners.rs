@@ -218,6 +218,30 @@ async fn an_overwritten_follow_list_is_reported_and_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_loss_is_reported_whatever_the_list_gains() {
+    let gateway = builder("gateway").start().await;
+    let mut client = RawClient::connect(&gateway.url()).await;
+
+    for (later, warning) in [
+        (0..2, Some("follows shrank from 40 to 2 entries")),
+        (100..140, Some("follows had 40 of its 40 entries replaced")),
+        (20..200, Some("follows had 20 of its 40 entries replaced")),
+        (10..50, None),
+    ] {
+        let owner = Keys::generate();
+        let key = npub(&owner);
+        gateway.command(&["owner", "add", &key]).await.assert_success();
+        client.publish_accepted(&follows(&owner, 0..40, 0, now() - 60)).await;
+        client.publish_accepted(&follows(&owner, later, 0, now() - 30)).await;
+
+        let shown = gateway.command(&["lists", "--owner", &key]).await.stdout;
+        assert!(warning.map_or(!shown.contains("restore"), |text| shown.contains(text)), "{shown}");
+    }
+    let status = gateway.command(&["status"]).await.stdout;
+    assert!(status.contains("follows had 40 of its 40 entries replaced"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_wipe_is_reported_whichever_version_a_private_topic_gets_too() {
     let gateway = builder("gateway").start().await;
     gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
@@ -247,7 +271,10 @@ async fn a_wipe_is_reported_whichever_version_a_private_topic_gets_too() {
         member.publish_accepted(&private).await;
 
         let shown = gateway.command(&["lists", "--owner", &key]).await.stdout;
-        assert!(shown.contains("follows shrank from 40"), "{in_topic:?}: {shown}");
+        assert!(
+            shown.contains("follows had 40 of its 40 entries replaced"),
+            "{in_topic:?}: {shown}"
+        );
         let restored =
             gateway.command(&["lists", "restore", "follows", "--owner", &key]).await.json();
         assert_eq!(restored["tags"].as_array().unwrap().len(), 90, "{in_topic:?}");

@@ -12,7 +12,6 @@ use crate::{
     },
     owners::{ListHistory, RestoredList},
     page::Role,
-    plural::pluralize,
     protocol::PublicKey,
     store::owners::list_versions::ListVersion,
 };
@@ -36,7 +35,7 @@ impl Command for Lists {
     async fn run(&self, gateway: &Context) -> Result<Histories, CommandError> {
         let owners = &gateway.running()?.owners;
         let owner = owners.owner(self.owner)?;
-        Ok(Histories { owner: owner.npub(), lists: owners.histories(owner).await? })
+        Ok(Histories { owner: owner.npub(), lists: owners.histories(owner, 0).await? })
     }
 
     fn audit(&self, _: Option<&Histories>) -> Audited {
@@ -79,10 +78,9 @@ fn created(version: &ListVersion) -> String {
 
 pub(super) fn warning(list: &ListHistory) -> Option<String> {
     Some(format!(
-        "{} shrank from {} to {} {}; `nostr-gateway lists restore` brings them back",
+        "{} {} {}; `nostr-gateway lists restore` brings them back",
         list.name,
-        list.shrunk_from.as_ref()?.entries,
-        pluralize(list.entries.unwrap_or(0).into(), "entry", "entries"),
+        list.loss_text()?,
         ago(list.shrunk_at),
     ))
 }

@@ -207,7 +207,9 @@ function listsOf(owner, lists, refresh) {
 		list.shrunk_from &&
 			notice(
 				"warn",
-				`The list “${list.name}” shrank from ${list.shrunk_from.entries} to ${list.entries} entries. `,
+				list.replaced_entries
+					? `The list “${list.name}” had ${list.replaced_entries} of its ${list.shrunk_from.entries} entries replaced. `
+					: `The list “${list.name}” shrank from ${list.shrunk_from.entries} to ${list.entries} entries. `,
 				restore(list, list.shrunk_from, "Bring them back"),
 			),
 		h(

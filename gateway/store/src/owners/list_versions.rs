@@ -72,13 +72,13 @@ pub(crate) fn save(connection: &Connection, old: &Event) -> rusqlite::Result<boo
 
 /// Saves the stored version that `new` replaces, and warns if the list has shrunk.
 pub(crate) fn replace(connection: &Connection, old: &Event, new: &Event) -> rusqlite::Result<()> {
-    let (before, after) = (lists::entries(old), lists::entries(new));
-    if save(connection, old)? && lists::has_shrunk(before, after) {
+    if save(connection, old)? && lists::has_lost_much(old, new) {
         tracing::warn!(
             owner = new.pubkey.npub(),
             kind = new.kind,
-            before,
-            after,
+            before = lists::entries(old),
+            after = lists::entries(new),
+            kept = lists::kept_entries(old, new),
             "a list has shrunk; `nostr-gateway lists` shows its previous versions"
         );
     }

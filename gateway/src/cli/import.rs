@@ -14,6 +14,7 @@ use std::{
 
 use clap::Args;
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesOrdered};
+use nostr_gateway_sys::permissions::quoted;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -94,7 +95,30 @@ enum ImportStop {
     Reading(io::Error),
 }
 
+/// The end of a shell command that imports its output as these arguments say. Without one of them, the events could go
+/// to another gateway or topic.
+fn sink(args: &ImportArgs, global: &GlobalArgs) -> String {
+    let mut words = vec!["| nostr-gateway".to_owned()];
+    for (flag, path) in [("--config", &global.config), ("--data-dir", &global.data_dir)] {
+        words.extend(path.as_ref().map(|path| format!("{flag} {}", quoted(path))));
+    }
+
+    words.push("import".to_owned());
+    words.extend(args.topics.iter().map(|name| format!("--topic {}", name.quoted())));
+    let switches = [
+        ("--no-topics", args.no_topics),
+        ("--budget", args.budget),
+        ("--skip-undecided", args.skip_undecided),
+        ("--dry-run", args.flags.dry_run),
+    ];
+    words.extend(
+        switches.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned()),
+    );
+    words.join(" ") + " -"
+}
+
 pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
+    let sink = sink(&args, global);
     let ImportArgs { file, topics, no_topics, budget, resume, skip_undecided, flags } = args;
     let output = flags.output;
     let topics = (no_topics || !topics.is_empty()).then_some(topics);
@@ -116,7 +140,7 @@ pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
 
     let command = Import { events: String::new(), first: 0, topics: topics.clone(), budget };
     if flags.dry_run {
-        let reader = ChunkReader::open(opened, &file, begin).map_err(unreadable)?;
+        let reader = ChunkReader::open(opened, &file, &sink, begin).map_err(unreadable)?;
         return flags
             .announce(&dry_run::preview(&session, &command, reader, bytes, output)?)
             .map(drop);
@@ -129,7 +153,7 @@ pub fn import(args: ImportArgs, global: &GlobalArgs) -> Outcome {
     let path = file.clone();
     let reading = tasks::thread("import-reader", move || {
         let send_all = || {
-            let mut reader = ChunkReader::open(opened, &path, begin)?;
+            let mut reader = ChunkReader::open(opened, &path, &sink, begin)?;
             while reader.next()?.is_some_and(|chunk| parts.blocking_send(Ok(chunk)).is_ok()) {}
             Ok(())
         };

@@ -19,9 +19,6 @@ const HEAD_BYTES: u64 = 128 << 10;
 /// Browsers sometimes save a compressed file compressed again.
 const MAX_LAYERS: usize = 2;
 
-/// The end of a shell command that imports its output.
-pub const TO_IMPORT: &str = "| nostr-gateway import -";
-
 pub struct Decoded {
     pub text: Reader,
     /// The text is the input itself, so both have the same offsets.
@@ -79,7 +76,7 @@ fn advice(head: &[u8], path: &Path, sink: &str, is_compressed: bool) -> Option<S
     let needs_unpacking = is_compressed && !is_tar;
     let file = if needs_unpacking { "FILE".to_owned() } else { shell_word(path) };
     let (format, command) = if is_tar {
-        ("a tar archive", format!("tar -xOf {file}"))
+        ("a tar archive, which may have private files, too", format!("tar -xOf {file}"))
     } else if has(0, b"PK\x03\x04") {
         if contains(b"[Content_Types].xml")
             || contains(b"xl/worksheets/")
@@ -87,7 +84,7 @@ fn advice(head: &[u8], path: &Path, sink: &str, is_compressed: bool) -> Option<S
         {
             return Some("it is an office document; save it as CSV or text in UTF-8".to_owned());
         }
-        ("a zip archive", format!("unzip -p {file}"))
+        ("a zip archive, which may have private files, too", format!("unzip -p {file}"))
     } else if has(0, b"BZh") && has(4, b"1AY&SY") {
         ("compressed with bzip2", format!("bzip2 -dc {file}"))
     } else if has(0, b"7z\xbc\xaf") {

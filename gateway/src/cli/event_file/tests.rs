@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     compression::{Compression, Encoder},
-    decode::{TO_IMPORT, decode},
+    decode::decode,
     scanner::{Record, Scanner},
 };
 use crate::protocol::{Event, test_events::Author};
@@ -24,7 +24,9 @@ fn events() -> [String; 2] {
 }
 
 fn scan(bytes: impl Into<Vec<u8>>) -> io::Result<Vec<Record>> {
-    let text = decode(Box::new(Cursor::new(bytes.into())), Path::new("it's"), TO_IMPORT)?.text;
+    let text =
+        decode(Box::new(Cursor::new(bytes.into())), Path::new("it's"), "| nostr-gateway import -")?
+            .text;
     let mut scanner = Scanner::new(text, 0, 0);
     while scanner.step() {}
     scanner.take_error().map_or(Ok(scanner.records.into()), Err)
@@ -166,9 +168,12 @@ fn other_formats_are_named_with_a_command() {
     for (file, advice) in [
         (
             b"PK\x03\x04".to_vec(),
-            r"a zip archive; run: unzip -p 'it'\''s' | nostr-gateway import -",
+            r"a zip archive, which may have private files, too; run: unzip -p 'it'\''s' | nostr-gateway import -",
         ),
-        (compressed(Compression::Gzip, &tar), "a tar archive; run: tar -xOf 'it"),
+        (
+            compressed(Compression::Gzip, &tar),
+            "a tar archive, which may have private files, too; run: tar -xOf 'it",
+        ),
         (tar, "a tar archive"),
         (b"SQLite format 3\0 event_hash".to_vec(), "nostr-rs-relay; run: sqlite3"),
         (b"SQLite format 3\0".to_vec(), "nostr-gateway restore"),

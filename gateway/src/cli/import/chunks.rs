@@ -14,7 +14,7 @@ use super::{ImportTotals, expansion::ExpansionLimit, resume::Position};
 use crate::{
     cli::event_file::{
         compression::Reader,
-        decode::{TO_IMPORT, decode},
+        decode::decode,
         scanner::{Record, Scanner},
     },
     commands::events::IMPORT_PART,
@@ -52,8 +52,13 @@ impl Read for CountingReader {
 }
 
 impl ChunkReader {
-    /// Without a file, it reads standard input.
-    pub fn open(file: Option<File>, path: &Path, position: Position) -> io::Result<Self> {
+    /// Without a file, it reads standard input. `path` and `sink` are for the messages of [`decode`].
+    pub fn open(
+        file: Option<File>,
+        path: &Path,
+        sink: &str,
+        position: Position,
+    ) -> io::Result<Self> {
         let expansion = Arc::<ExpansionLimit>::default();
         let input: Reader = match file {
             Some(mut file) if position.offset > 0 && position.text_offset.is_none() => {
@@ -65,7 +70,7 @@ impl ChunkReader {
             None => Box::new(io::stdin()),
         };
         let bytes = Arc::<AtomicU64>::default();
-        let decoded = decode(Box::new(CountingReader(input, bytes.clone())), path, TO_IMPORT)?;
+        let decoded = decode(Box::new(CountingReader(input, bytes.clone())), path, sink)?;
         let text = if decoded.is_compressed {
             expansion.apply(decoded.text, position.text_offset.unwrap_or(0))
         } else {
@@ -148,7 +153,7 @@ mod tests {
     fn chunks(bytes: &[u8], from: Position) -> Vec<ImportChunk> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, bytes).unwrap();
-        let mut reader = ChunkReader::open(file.reopen().ok(), file.path(), from).unwrap();
+        let mut reader = ChunkReader::open(file.reopen().ok(), file.path(), "", from).unwrap();
         std::iter::from_fn(|| reader.next().unwrap()).collect()
     }
 
@@ -205,7 +210,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, [start, frame.repeat(4_096)].concat()).unwrap();
         let mut reader =
-            ChunkReader::open(file.reopen().ok(), file.path(), Position::default()).unwrap();
+            ChunkReader::open(file.reopen().ok(), file.path(), "", Position::default()).unwrap();
         let error = std::iter::repeat_with(|| reader.next()).take(3).find_map(Result::err).unwrap();
         assert!(error.to_string().contains("64 MiB"), "{error}");
         assert!(reader.scanner.offset() < 65 << 20);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use nostr_gateway_pipeline::traits::store::upstream::SUPERSEDED;
+
 use super::{
     Deliveries,
     dispatcher::{Retry, Timing},
@@ -124,6 +126,7 @@ impl Deliveries {
     ) -> Result<(), StoreError> {
         match result {
             SendResult::Accepted { .. } => self.finish(id, to, None).await,
+            SendResult::Superseded => self.withhold(id, to, SUPERSEDED).await,
             SendResult::Refused { text, .. } => self.finish(id, to, Some(&text)).await,
             SendResult::Withheld(Withholding::Barred(why)) => self.withhold(id, to, why).await,
             SendResult::Withheld(Withholding::Plugin(_)) => {

@@ -124,7 +124,7 @@ impl MailConnection for Connection {
     ) -> BoxFuture<'a, Result<bool, RelayError>> {
         Box::pin(async move {
             match self.send_mail(&event, last_check).await {
-                SendResult::Accepted { .. } => Ok(true),
+                SendResult::Accepted { .. } | SendResult::Superseded => Ok(true),
                 SendResult::Withheld(_) => Ok(false),
                 SendResult::Later { cause: Delay::RateLimited, text, retry_after } => {
                     Err(RelayError::RateLimited(text, retry_after.as_secs() + 1))

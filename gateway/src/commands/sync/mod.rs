@@ -191,6 +191,10 @@ impl Command for RelaySync {
         } else if self.up {
             text += &format!("{sent} sent, {not_taken} rejected by the relay, {stayed} withheld\n");
             text += &reasons(&counts.reasons_there);
+            if counts.superseded > 0 {
+                let events = pluralize(counts.superseded, "event", "events");
+                text += &format!("the relay keeps another version of {events}\n");
+            }
         }
         text
     }

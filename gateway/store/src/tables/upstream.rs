@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use nostr_gateway_pipeline::traits::store::upstream::{Response, SUPERSEDED};
 use nostr_gateway_pipeline::{
     Span, StoreError,
     event::origin::relay_name,
@@ -254,13 +255,18 @@ impl UpstreamStore for UpstreamTables {
         receipts: Vec<Receipt>,
     ) -> BoxFuture<'_, Result<(), StoreError>> {
         let sql = "REPLACE INTO deliveries (id, channel, target, state, detail) \
-                   VALUES (?1, 'stream', ?2, iif(?3 IS NULL, 'delivered', 'failed'), coalesce(?3, ''))";
+                   VALUES (?1, 'stream', ?2, ?3, ?4)";
         let saved = self.0.change(move |connection, _| {
             let mut insert = connection.prepare_cached(sql)?;
-            receipts
-                .iter()
-                .map(|Receipt { id, refusal }| insert.execute((id.0, &*url, refusal)))
-                .sum()
+            let save = |Receipt { id, response }: &Receipt| {
+                let (state, detail) = match response {
+                    Response::Accepted => ("delivered", ""),
+                    Response::Superseded => ("withheld", SUPERSEDED),
+                    Response::Refused(text) => ("failed", text.as_str()),
+                };
+                insert.execute((id.0, &*url, state, detail))
+            };
+            receipts.iter().map(save).sum()
         });
         Box::pin(async move { saved.await.map(drop) })
     }

@@ -100,6 +100,8 @@ pub struct SyncCounts {
     pub reasons: BTreeMap<String, u64>,
     /// Accepted by the relay.
     pub sent: u64,
+    /// Not stored by the relay, because it keeps another version.
+    pub superseded: u64,
     /// Not accepted by the relay; `reasons_there` counts why.
     pub not_taken: u64,
     pub reasons_there: BTreeMap<String, u64>,

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use nostr_gateway_pipeline::traits::store::upstream::Response;
 use nostr_gateway_pipeline::{Receipt, Role, Scope, StoreError, StreamRelay, sending::Answers};
 use nostr_gateway_protocol::{Event, EventId, Filter};
 use tokio::time::{Instant, sleep};
@@ -63,7 +64,9 @@ impl SyncRun<'_> {
         let url = &self.source.url;
 
         let of_owners = accepted.iter().filter(|(_, is_of_owner)| *is_of_owner);
-        let receipts = Vec::from_iter(of_owners.map(|(id, _)| Receipt { id: *id, refusal: None }));
+        let receipts = Vec::from_iter(
+            of_owners.map(|(id, _)| Receipt { id: *id, response: Response::Accepted }),
+        );
         if !receipts.is_empty() {
             self.parts.receipts.save_receipts(url.clone(), receipts).await?;
         }
@@ -166,6 +169,13 @@ impl SyncRun<'_> {
         let mut progress = (self.counts.change().sent, Instant::now());
         let (cause, text) = loop {
             match client.send(&offer.outgoing, self.look_up(offer.outgoing.event.id)).await {
+                SendResult::Superseded => self.counts.change().superseded += 1,
+                // The relay was seen to lack this version, so its "duplicate" is another one.
+                SendResult::Accepted { is_new: false }
+                    if offer.outgoing.event.identifier().is_some() =>
+                {
+                    self.counts.change().superseded += 1;
+                }
                 SendResult::Accepted { .. } => {
                     self.counts.change().sent += 1;
                     self.accepted

@@ -1,6 +1,7 @@
 //! Sends one event of a stream, unless it has left the store or was hidden while it waited.
 
 use futures_util::future::BoxFuture;
+use nostr_gateway_pipeline::traits::store::upstream::Response;
 use nostr_gateway_pipeline::{
     EventReader, LogEntry, Receipt, Seq, StoreError,
     event::origin::is_from_client,
@@ -70,12 +71,13 @@ async fn is_in_log(
 
 /// Records the relay's answer if it is final.
 fn record_receipt(receipts: &mut Vec<Receipt>, outgoing: &Outgoing, result: &SendResult) {
-    let refusal = match result {
-        SendResult::Accepted { .. } => None,
-        SendResult::Refused { text, .. } => Some(text.clone()),
+    let response = match result {
+        SendResult::Accepted { .. } => Response::Accepted,
+        SendResult::Superseded => Response::Superseded,
+        SendResult::Refused { text, .. } => Response::Refused(text.clone()),
         SendResult::Withheld(_) | SendResult::Later { .. } => return,
     };
     if outgoing.is_of_owner || receipts.len() < MAX_RECEIPTS {
-        receipts.push(Receipt { id: outgoing.event.id, refusal });
+        receipts.push(Receipt { id: outgoing.event.id, response });
     }
 }

@@ -353,12 +353,12 @@ impl PublishQueue {
         let Some(mut queued_event) = self.in_flight.remove(&seq) else { return };
         let (now, unix) = at;
         match result {
-            SendResult::Accepted { is_new } => {
+            SendResult::Accepted { .. } | SendResult::Superseded => {
                 self.plugins_have_decided();
                 self.record_accepted(queued_event.event.id);
                 self.close(&queued_event);
                 self.sent.refused_in_row = None;
-                if is_new {
+                if matches!(result, SendResult::Accepted { is_new: true }) {
                     self.sent.taken += 1;
                 } else {
                     self.sent.known += 1;

@@ -33,9 +33,21 @@ pub type QueryPartId = u64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receipt {
     pub id: EventId,
-    /// The relay's text, if it did not accept the event.
-    pub refusal: Option<String>,
+    pub response: Response,
 }
+
+/// A relay's final word on an event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Response {
+    Accepted,
+    /// See [`SUPERSEDED`].
+    Superseded,
+    /// With the relay's text.
+    Refused(String),
+}
+
+/// Why an event is not at a relay, although nothing has failed.
+pub const SUPERSEDED: &str = "the relay keeps a newer version";
 
 /// A limit that a relay has shown without announcing it.
 #[derive(Debug, Clone, PartialEq, Eq)]

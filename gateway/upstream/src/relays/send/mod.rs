@@ -49,6 +49,8 @@ pub struct Outgoing {
 pub enum SendResult {
     /// The relay has it. It is not new if the relay had it before, or a newer version.
     Accepted { is_new: bool },
+    /// The relay keeps a newer version instead. That is no failure, and no delivery either.
+    Superseded,
     /// The gateway has not sent it, and never will.
     Withheld(Withholding),
     /// It should be sent again after this time, or when the relay is [reached](super::Reached) again.
@@ -278,7 +280,7 @@ impl Connection {
             message => message.to_owned(),
         };
         match meaning {
-            OkMeaning::Accepted | OkMeaning::Duplicate => {
+            OkMeaning::Accepted | OkMeaning::Duplicate | OkMeaning::Superseded => {
                 let is_new = meaning == OkMeaning::Accepted;
                 let was_refusing = {
                     let sends = &mut self.treatment().lock().refused_sends;
@@ -294,7 +296,11 @@ impl Connection {
                 if was_refusing {
                     self.relay().report_reached();
                 }
-                SendResult::Accepted { is_new }
+                if meaning == OkMeaning::Superseded {
+                    SendResult::Superseded
+                } else {
+                    SendResult::Accepted { is_new }
+                }
             }
             OkMeaning::RateLimited => {
                 self.relay().record_objection(Lane::Events, sent_at);

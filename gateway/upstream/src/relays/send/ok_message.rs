@@ -6,8 +6,10 @@ use crate::relays::is_rate_limit;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::relays) enum OkMeaning {
     Accepted,
-    /// The relay already had it, or a newer version.
+    /// The relay already had it. Some also say that of a version which they prefer.
     Duplicate,
+    /// The relay has a newer version.
+    Superseded,
     RateLimited,
     /// It may be about the event, or about the gateway, or a passing failure.
     Unclear(PublishRefusal),
@@ -80,11 +82,13 @@ impl PublishRefusal {
 pub(in crate::relays) fn read(accepted: bool, message: &str) -> OkMeaning {
     let prefix = message.split_once(':').map(|(prefix, _)| prefix.trim().to_ascii_lowercase());
     match prefix.as_deref().unwrap_or_default() {
-        // Relays answer a known event with true or with false. "replaced" is used by strfry and by us.
-        "duplicate" | "replaced" => OkMeaning::Duplicate,
+        // Relays answer a known event with true or with false.
+        "duplicate" => OkMeaning::Duplicate,
+        // The word of strfry, and ours.
+        "replaced" => OkMeaning::Superseded,
         _ if accepted => OkMeaning::Accepted,
         // The words of chorus for an older version.
-        "error" if message.contains("previously replaced") => OkMeaning::Duplicate,
+        "error" if message.contains("previously replaced") => OkMeaning::Superseded,
         "rate-limited" => OkMeaning::RateLimited,
         _ if is_rate_limit(message) => OkMeaning::RateLimited,
         "invalid" => OkMeaning::Refused(PublishRefusal::Invalid),
@@ -110,8 +114,8 @@ mod tests {
             (true, "", Accepted),
             (true, "duplicate: already have this event", Duplicate),
             (false, "duplicate: have this event", Duplicate),
-            (false, "Replaced: have newer event", Duplicate),
-            (false, "error: Event was previously replaced", Duplicate),
+            (false, "Replaced: have newer event", Superseded),
+            (false, "error: Event was previously replaced", Superseded),
             (false, "rate-limited: slow there chief", RateLimited),
             (false, "error: could not connect to the database", Unclear(PublishRefusal::Error)),
             (false, "Write error: mdb_put: MDB_MAP_FULL", Unclear(PublishRefusal::Error)),

@@ -138,6 +138,6 @@ pub trait HidingStore: Send + Sync + 'static {
     /// plugin has rejected, also in a stopped gateway.
     fn save_moderators(&self, plugin: &str, keys: &[PublicKey]) -> Result<(), StoreError>;
 
-    /// Shows all events of these authors.
+    /// Shows all events of these authors. Those that were hidden are kept back from relays.
     fn show_authors(&self, authors: Vec<PublicKey>) -> Result<(), StoreError>;
 }

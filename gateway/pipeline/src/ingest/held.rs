@@ -134,7 +134,11 @@ impl Ingest {
             if let (Origin::Upstream { .. }, Some(plugin), false) =
                 (&origin, &grounds.plugin, is_temporary)
             {
-                let way = Rejected::FromRelay(held.placement.topics.clone());
+                let way = Rejected::from_relay(
+                    &held.event,
+                    held.origin.clone(),
+                    held.placement.topics.clone(),
+                );
                 self.writer.record_rejected(held.event.id, way, plugin.clone());
             }
             self.refusals.record(Subject::of(&held.event, &origin), grounds);

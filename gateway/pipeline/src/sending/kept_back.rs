@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use nostr_gateway_protocol::TopicName;
+use nostr_gateway_protocol::{Event, PublicKey, TopicName};
 
 /// By the id of a plugin, a text that changes when it is asked about other events than before.
 pub type PluginScopes = BTreeMap<String, String>;
@@ -11,9 +11,30 @@ pub type PluginScopes = BTreeMap<String, String>;
 /// On which way a plugin has rejected an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rejected {
-    /// It was meant for these topics.
-    FromRelay(Vec<TopicName>),
+    FromRelay(RejectedDelivery),
     ToRelay,
+}
+
+/// What is needed to keep a relay's rejected event back, and to fetch it again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RejectedDelivery {
+    /// The stream and its relay, as in the event log.
+    pub origin: String,
+    pub author: PublicKey,
+    pub created_at: u64,
+    /// It was meant for these.
+    pub topics: Vec<TopicName>,
+}
+
+impl Rejected {
+    pub fn from_relay(event: &Event, origin: String, topics: Vec<TopicName>) -> Self {
+        Self::FromRelay(RejectedDelivery {
+            origin,
+            author: event.pubkey,
+            created_at: event.created_at,
+            topics,
+        })
+    }
 }
 
 /// One reason to keep an event back.
@@ -33,6 +54,8 @@ pub enum KeptBackCause {
     Plugin(String),
     /// Another copy was accepted while it waited for review. An approval ends this, too.
     Review,
+    /// The operator had hidden it, and then its author became an owner.
+    NewOwner,
     Restore,
     Import,
 }
@@ -42,7 +65,7 @@ impl KeptBackCause {
     pub fn command(&self) -> String {
         let flag = match self {
             Self::Plugin(id) => &format!("--plugin {id}"),
-            Self::Review => return "nostr-gateway unhide ID".to_owned(),
+            Self::Review | Self::NewOwner => return "nostr-gateway unhide ID".to_owned(),
             Self::Restore => "--restore",
             Self::Import => "--import",
         };
@@ -54,6 +77,7 @@ impl KeptBackCause {
         match self {
             Self::Plugin(id) => format!("hidden or rejected by the plugin {id}"),
             Self::Review => "held for review".to_owned(),
+            Self::NewOwner => "hidden before its author became an owner".to_owned(),
             Self::Restore => {
                 "banned, hidden, rejected or deleted before a restore, or may have been".to_owned()
             }

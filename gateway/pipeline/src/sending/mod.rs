@@ -12,7 +12,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use kept_back::{KeptBack, KeptBackCause, PluginScopes, Rejected};
+pub use kept_back::{KeptBack, KeptBackCause, PluginScopes, Rejected, RejectedDelivery};
 pub use low_watermark::LowWatermark;
 pub use selection::{Chosen, Exclusion, IN_DOUBT, PublishSelection};
 pub use store::{

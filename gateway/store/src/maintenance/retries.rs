@@ -6,12 +6,15 @@
 use std::{collections::HashSet, sync::atomic::Ordering};
 
 use nostr_gateway_pipeline::{DiscardReason, StoreError, refetch::retry::RetryRequest};
-use nostr_gateway_protocol::PublicKey;
+use nostr_gateway_protocol::{Filter, PublicKey};
+use rusqlite::Connection;
 
 use super::{Maintenance, selection::Evictor};
 use crate::{
     events::discarded::release::{DiscardedRow, Occasion, RETRY_BYTES, release},
-    memory::bloom::prefix,
+    memory::{bloom::prefix, topic_versions::ChangeTracker},
+    tables::stream_retries,
+    write::queue::WriteCommand,
 };
 
 /// The quota is granted in equal parts, so that one flood does not use up a day.
@@ -42,6 +45,8 @@ impl Maintenance {
     /// Reads the table only if a pause has ended, or a plugin has made a request. `now` is in Unix seconds.
     pub(super) fn retry(&mut self, now: u64) -> Result<(), StoreError> {
         let requests = self.memory.retries.take_requests();
+        self.retry_at_streams(&requests, now)?;
+
         let next = &self.memory.next_retry;
         let due = next.load(Ordering::Acquire);
         let has_refusals = due != u64::MAX;
@@ -91,6 +96,20 @@ impl Maintenance {
             next.fetch_min(next_period, Ordering::AcqRel);
         }
         released.map(drop)
+    }
+
+    /// Passes the requests for all of a plugin's refusals on to the streams. Jobs tell them of their own requests.
+    fn retry_at_streams(&self, requests: &[RetryRequest], now: u64) -> Result<(), StoreError> {
+        for request in requests.iter().filter(|request| request.filter == Some(Filter::default())) {
+            let plugin = request.plugin.clone();
+            let change = Box::new(move |connection: &Connection, _: &ChangeTracker| {
+                Ok(stream_retries::make_all_due(connection, &plugin, now)? as u64)
+            });
+            if self.writes.send_and_wait(|answer| WriteCommand::Run(change, answer))? > 0 {
+                self.memory.retries.wake_streams();
+            }
+        }
+        Ok(())
     }
 
     /// Releases the events of authors that have become known. Only the refusals of plugins have a `step`.

@@ -41,6 +41,7 @@ fn columns(cause: &KeptBackCause) -> (&'static str, Option<String>) {
     match cause {
         KeptBackCause::Plugin(id) => ("plugin", Some(id.clone())),
         KeptBackCause::Review => ("review", None),
+        KeptBackCause::NewOwner => ("owner", None),
         KeptBackCause::Restore => ("restore", None),
         KeptBackCause::Import => ("import", None),
     }
@@ -50,6 +51,7 @@ fn read_cause(row: &Row<'_>) -> rusqlite::Result<KeptBackCause> {
     Ok(match row.get_ref("cause")?.as_str()? {
         "plugin" => KeptBackCause::Plugin(row.get("plugin")?),
         "review" => KeptBackCause::Review,
+        "owner" => KeptBackCause::NewOwner,
         "import" => KeptBackCause::Import,
         _ => KeptBackCause::Restore,
     })
@@ -134,6 +136,19 @@ pub(crate) fn replace_hiding(
     );
     connection.execute(&keep, (plugin, max))?;
     connection.execute(&format!("DELETE FROM hidden WHERE {CHUNK}"), (plugin, max))
+}
+
+/// Keeps back what is hidden of an author who has become an owner. Call it before these events are shown again.
+pub(crate) fn add_of_new_owner(connection: &Connection, owner: &PublicKey) -> rusqlite::Result<()> {
+    let stored = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) \
+        SELECT id, place, plugin, iif(plugin = '', 'owner', 'plugin') FROM authors \
+        CROSS JOIN events INDEXED BY events_by_author USING (author) CROSS JOIN hidden ON event = row WHERE pubkey = ?1";
+    let evicted = "INSERT OR IGNORE INTO kept_back (item, place, plugin, cause) \
+        SELECT id, place, '', 'owner' FROM hidden_ids WHERE pubkey = ?1";
+    for sql in [stored, evicted] {
+        connection.execute(sql, [owner.0])?;
+    }
+    Ok(())
 }
 
 /// Keeps a new event back if a peer, a relay or an import has delivered it again while it waits for review.

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     events::{discarded, event_rows},
     memory::topic_versions::ChangeTracker,
-    tables::refetch,
+    tables::{refetch, stream_retries},
 };
 
 /// Limit on the rows of events that are not stored. Anyone can cause them.
@@ -57,11 +57,13 @@ pub(crate) fn add_rejected(
     plugin: &str,
 ) -> rusqlite::Result<()> {
     match way {
-        Rejected::FromRelay(topics) if topics.is_empty() => {
-            add_unstored(connection, id, "", plugin)
-        }
-        Rejected::FromRelay(topics) => {
-            topics.iter().try_for_each(|topic| add_unstored(connection, id, topic.as_str(), plugin))
+        Rejected::FromRelay(delivery) => {
+            stream_retries::record_rejection(connection, id, plugin, &delivery)?;
+            if delivery.topics.is_empty() {
+                return add_unstored(connection, id, "", plugin);
+            }
+            let mut topics = delivery.topics.iter();
+            topics.try_for_each(|topic| add_unstored(connection, id, topic.as_str(), plugin))
         }
         Rejected::ToRelay => {
             connection.prepare_cached(INSERT)?.execute((id.0, TO_RELAYS, plugin)).map(drop)

@@ -1,19 +1,19 @@
-//! The table `upstream_retries`: events of streams that jobs have refused.
+//! The table `upstream_retries`: events of streams that plugins have refused.
 //!
 //! A stream's cursor has passed such an event, so only its id can bring it back. [`StreamRetry`] says when it
 //! becomes due. `events/discarded/` does the same for peers.
 
 use std::time::Duration;
 
-use nostr_gateway_pipeline::{StoreError, refetch::retry::StreamRetry};
-use nostr_gateway_protocol::{EventId, Filter};
+use nostr_gateway_pipeline::{StoreError, refetch::retry::StreamRetry, sending::RejectedDelivery};
+use nostr_gateway_protocol::{Event, EventId, Filter, kinds};
 use nostr_gateway_sys::{
     backoff::{doubled, with_jitter},
     clock::unix_now,
 };
 use rusqlite::{Connection, OptionalExtension, params};
 
-use crate::{Store, events::event_rows};
+use crate::{Store, events::event_rows, memory::MemoryIndex};
 
 /// Beyond this, the oldest rows are deleted.
 const MAX_ROWS: i64 = 200_000;
@@ -58,11 +58,67 @@ pub(crate) fn record(
              SELECT origin, id, ?2, pubkey, json ->> 'created_at', ?3, ?4 FROM review_queue WHERE id = ?1",
         )?
         .execute(params![id.0, plugin, tries, due_at])?;
+    delete_oldest(connection)
+}
+
+/// Records an event that only the plugin's request brings back. One that is recorded already keeps its tries.
+pub(crate) fn record_rejection(
+    connection: &Connection,
+    id: EventId,
+    plugin: &str,
+    RejectedDelivery { origin, author, created_at, .. }: &RejectedDelivery,
+) -> rusqlite::Result<usize> {
+    connection
+        .prepare_cached(
+            "INSERT INTO upstream_retries (origin, id, plugin, pubkey, created_at, tries) \
+             VALUES (?1, ?2, ?3, ?4, ?5, 0) ON CONFLICT DO UPDATE SET plugin = ?3",
+        )?
+        .execute(params![origin, id.0, plugin, author.0, created_at.cast_signed()])?;
+    delete_oldest(connection)
+}
+
+fn delete_oldest(connection: &Connection) -> rusqlite::Result<usize> {
     connection
         .prepare_cached(
             "DELETE FROM upstream_retries WHERE number <= (SELECT max(number) FROM upstream_retries) - ?1",
         )?
         .execute([MAX_ROWS])
+}
+
+/// Makes all refusals of a plugin due after the Unix time `from`, because a list that it uses has changed. That may
+/// happen every hour, so an event that was tried before waits for its backoff.
+pub(crate) fn make_all_due(
+    connection: &Connection,
+    plugin: &str,
+    from: u64,
+) -> rusqlite::Result<usize> {
+    let sql = "UPDATE upstream_retries SET due_at = ?2 + iif(tries = 0, 0, min(?3 << min(tries - 1, 16), ?4)) \
+               WHERE plugin = ?1 AND due_at IS NULL";
+    let [from, first_s, max_s] =
+        [from, FIRST_BACKOFF.as_secs(), MAX_BACKOFF.as_secs()].map(u64::cast_signed);
+    connection.prepare_cached(sql)?.execute((plugin, from, first_s, max_s))
+}
+
+/// Does that for the plugins that use this newly stored list.
+pub(crate) fn after_new_list(
+    connection: &Connection,
+    memory: &MemoryIndex,
+    list: &Event,
+) -> rusqlite::Result<()> {
+    /// Each instance of a plugin reads its lists again by itself, by default every 30 seconds.
+    const RELOAD_S: u64 = 120;
+
+    if list.class() != kinds::Class::Replaceable {
+        return Ok(());
+    }
+    for used in memory.budgets.authors().used_lists().iter().filter(|used| used.kind == list.kind) {
+        if used.authors.contains(&list.pubkey)
+            || used.includes_owners && memory.owners().contains(&list.pubkey)
+        {
+            make_all_due(connection, &used.plugin, unix_now() + RELOAD_S)?;
+        }
+    }
+    Ok(())
 }
 
 /// See [`nostr_gateway_pipeline::traits::store::upstream::UpstreamStore::end_retries`].

@@ -462,7 +462,7 @@ impl IntakeSource {
         }
         if let Some(latest_posts) = &self.latest_posts
             && is_followed_post
-            && is_stored
+            && (is_stored || Rule::of_outcome(&outcome) == Some(Rule::Plugin))
         {
             latest_posts.record(&self.url, pubkey, created_at.min(unix_now()));
         }

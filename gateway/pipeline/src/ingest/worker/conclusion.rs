@@ -117,7 +117,8 @@ fn reject(
     if let (Origin::Upstream { .. }, DiscardReason::Rejected, Some(plugin), false) =
         (&deciding.way.origin, reason, &plugin, deciding.is_ephemeral())
     {
-        let way = Rejected::FromRelay(deciding.placed.wanted.topics.clone());
+        let topics = deciding.placed.wanted.topics.clone();
+        let way = Rejected::from_relay(&deciding.event, deciding.way.origin.log_name(), topics);
         shared.writer.record_rejected(deciding.event.id, way, plugin.clone());
     }
     shared.discard(&deciding.event, &deciding.way, reason, plugin);

@@ -136,6 +136,7 @@ impl HidingStore for Store {
             let condition = "event IN (SELECT row FROM authors \
                  CROSS JOIN events INDEXED BY events_by_author USING (author) WHERE pubkey = ?1)";
             for author in &authors {
+                kept_back::add_of_new_owner(connection, author)?;
                 super::end(connection, changed, condition, [author.0])?;
                 connection.execute("DELETE FROM hidden_ids WHERE pubkey = ?1", [author.0])?;
             }

@@ -2,12 +2,19 @@
 
 use nostr_gateway_pipeline::{
     DiscardReason::{self, Failed, Rejected},
+    StreamRelay, UpstreamStore,
+    event::origin::relay_name,
     refetch::retry::{Discard, RetryRequest},
+    sending,
 };
 
 use super::*;
 
+const HOUR: u64 = 3_600;
 const DAY: u64 = 86_400;
+const MUTE_LIST: u16 = 10_000;
+const STREAM: &str = "timeline";
+const RELAY: &str = "wss://relay.example";
 
 impl Bench {
     async fn refuse(&self, event: &VerifiedEvent, reason: DiscardReason, plugin: &str) {
@@ -32,6 +39,31 @@ impl Bench {
         self.write(vec![list]).await;
         tokio::task::block_in_place(|| self.maintenance.as_mut().unwrap().update_classes())
             .unwrap();
+    }
+
+    async fn reject_from_stream(&self, event: &Event, plugin: &str) {
+        let way = sending::Rejected::from_relay(event, relay_name(STREAM, RELAY), Vec::new());
+        self.store.record_rejected(event.id, way, plugin.to_owned());
+        self.store.refusals.flush(&self.store.writes).await;
+    }
+
+    /// Returns when a stream fetches the only event that this plugin has rejected.
+    fn due_at(&self, plugin: &str) -> Option<u64> {
+        let sql = "SELECT due_at FROM upstream_retries WHERE plugin = ?1";
+        let due_at: Option<i64> = self.sql().query_one(sql, [plugin], |row| row.get(0)).unwrap();
+        due_at.map(i64::cast_unsigned)
+    }
+
+    /// Lets the plugin `p` use the mute lists of author 2 and of the owner, author 3.
+    fn use_mute_lists(&self) {
+        self.store.owners().set(BTreeSet::from([Author::new(3).pubkey()]));
+        self.store.budgets().authors().set_used_lists(vec![UsedLists {
+            plugin: "p".to_owned(),
+            kind: MUTE_LIST,
+            authors: BTreeSet::from([Author::new(2).pubkey()]),
+            includes_owners: true,
+            ..UsedLists::default()
+        }]);
     }
 
     /// Refuses the event once for each pause, which may be up to a quarter longer.
@@ -108,6 +140,51 @@ async fn a_request_selects_refusals_by_id_and_by_inclusive_times() {
         let request = RetryRequest { plugin: "p".to_owned(), filter };
         bench.store.memory.retries.request(request);
         assert_eq!(bench.released_at(now), released);
+    }
+    bench.store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_used_list_makes_a_streams_rejected_events_due_in_two_minutes() {
+    for (author, kind, is_used) in [
+        (2, MUTE_LIST, true),
+        (3, MUTE_LIST, true),
+        (4, MUTE_LIST, false),
+        (2, kinds::FOLLOW_LIST, false),
+    ] {
+        let bench = Bench::with(&[]).await;
+        bench.use_mute_lists();
+        for (at, plugin) in [(1, "p"), (2, "q")] {
+            bench.reject_from_stream(&Author::new(1).verified(at, 1, &[], ""), plugin).await;
+        }
+
+        let before = unix_now();
+        bench.write(vec![Author::new(author).verified(1, kind, &[], "")]).await;
+        let is_in_time = bench.due_at("p").map(|at| (before..=unix_now()).contains(&(at - 120)));
+        assert_eq!(is_in_time, is_used.then_some(true), "author {author}, kind {kind}");
+        assert_eq!(bench.due_at("q"), None, "another plugin has rejected it");
+        bench.store.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backoff_after_a_new_list_doubles_from_an_hour_to_a_week() {
+    let bench = Bench::with(&[]).await;
+    bench.use_mute_lists();
+    let note = Author::new(1).verified(1, 1, &[], "");
+    bench.reject_from_stream(&note, "p").await;
+
+    for (version, hours) in (1..).zip([0, 1, 2, 4, 8, 16, 32, 64, 128, 168, 168, 168, 168]) {
+        let before = unix_now();
+        bench.write(vec![Author::new(2).verified(version, MUTE_LIST, &[], "")]).await;
+        let due_at = bench.due_at("p").unwrap();
+        assert!((before..=unix_now()).contains(&(due_at - 120 - hours * HOUR)), "{hours} hours");
+
+        // The stream fetches it, and the plugin rejects it again.
+        bench.reject_from_stream(&note, "p").await;
+        let relay = StreamRelay { stream: STREAM.into(), url: RELAY.into() };
+        bench.store.upstream_tables().end_retries(relay, vec![note.id], due_at + 1).await.unwrap();
+        assert_eq!(bench.due_at("p"), None, "it waits for the next list");
     }
     bench.store.close().await;
 }

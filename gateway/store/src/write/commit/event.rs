@@ -17,7 +17,7 @@ use crate::{
     memory::bloom::prefix,
     owners::{deferred_sharing, list_versions, unfetched},
     replicas::decisions,
-    tables::unconfirmed_events,
+    tables::{stream_retries, unconfirmed_events},
     tag_index::TagIndex,
     write::{deletion_requests, name_ids, remove, tombstones},
 };
@@ -166,6 +166,7 @@ impl Committer<'_> {
         self.insert(connection, row, author, write, account.as_ref())?;
         deferred_sharing::defer(connection, write)?;
         unfetched::add(connection, event, self.memory.owners())?;
+        stream_retries::after_new_list(connection, self.memory, event)?;
         self.log_new(connection, row, write, entries)?;
         Ok(WriteOutcome::New(row.cast_unsigned()))
     }

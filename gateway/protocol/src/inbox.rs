@@ -15,6 +15,8 @@ pub const CARD: u16 = 30_050;
 pub const CARD_LIFETIME_S: u64 = 180 * 86_400;
 /// The largest gift wrap, in bytes of JSON.
 pub const MAX_WRAP_BYTES: usize = 128 << 10;
+/// Gift wraps are backdated by up to two days (NIP-59), and retried for seven.
+pub const MAX_WRAP_AGE_S: u64 = 10 * 86_400;
 pub const MAX_WRAPS_PER_CONNECTION: usize = 20;
 /// Senders give up if an inbox demands more.
 pub const MAX_WORK_BITS: u8 = 26;

@@ -159,9 +159,10 @@ pub const fn is_list_or_profile(kind: u16) -> bool {
         )
 }
 
-/// Whether the event is for a group of one relay (NIP-29), or of Marmot.
+/// Whether the event is for a group of one relay (NIP-29), or of Marmot. The events that describe a group, such as
+/// its list of members, name it in their `d` tag.
 pub fn is_for_group(event: &Event) -> bool {
-    event.tag_values("h").next().is_some()
+    matches!(event.kind, 39_000..=39_005) || event.tag_values("h").next().is_some()
 }
 
 /// The personal kind of an event, or of all targets that a deletion request names by kind.

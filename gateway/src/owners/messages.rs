@@ -7,14 +7,18 @@ use crate::{
     pipeline::{
         ClientApp, LocalReason, Origin, Outcome, PublishResult, RelayHost, Target,
         event::refusals::{Cause, Grounds, Subject},
-        rights::viewer::parties,
+        rights::{Action, viewer::parties},
     },
-    protocol::{Event, Reason, inbox::MAX_WRAP_BYTES},
+    protocol::{
+        Event, Reason,
+        inbox::{MAX_WRAP_AGE_S, MAX_WRAP_BYTES},
+    },
     store::owners::{client_facts::ClientFact, deliveries::Destination},
 };
 
-/// Gift wraps are backdated by up to two days (NIP-59). Older ones are copies.
-const MAX_AGE_S: u64 = 3 * 86_400;
+/// Gift wraps are backdated by up to two days (NIP-59). An older one may be a copy, which is stored even if it has no
+/// way to its recipient.
+const MAX_NEW_AGE_S: u64 = 3 * 86_400;
 
 impl OwnerService {
     pub(super) async fn publish_message(
@@ -27,16 +31,23 @@ impl OwnerService {
         let is_owner = origin
             .viewer()
             .is_some_and(|viewer| viewer.keys().iter().any(|key| owners.contains(key)));
-        let is_new = wrap.created_at >= unix_now().saturating_sub(MAX_AGE_S);
-        if !is_new || wrap.is_protected() || !is_owner && app.host != RelayHost::Loopback {
-            let outcome = self.submit(wrap, origin, Target::ROUTED).await;
-            let text = (app.host == RelayHost::Localhost && outcome.ok() == (true, "".into()))
-                .then(|| format!("stored here only: {}", LocalReason::Localhost.text()).into());
-            return (outcome, text);
+        if wrap.is_protected() || !is_owner && app.host != RelayHost::Loopback {
+            let why = (app.host == RelayHost::Localhost).then(|| LocalReason::Localhost.text());
+            return self.only_store(wrap, origin, why).await;
         }
-        let subject = Subject::of(&wrap, &origin);
-        let (id, to) = match self.destinations(&wrap).await {
-            Ok(to) => (wrap.id, to),
+
+        let (id, subject) = (wrap.id, Subject::of(&wrap, &origin));
+        let age_s = unix_now().saturating_sub(wrap.created_at);
+        let to = match self.destinations(&wrap).await {
+            Ok(to) if age_s > MAX_WRAP_AGE_S && !to.is_empty() => {
+                return self
+                    .only_store(wrap, origin, Some("inboxes take no message that old"))
+                    .await;
+            }
+            Ok(to) => to,
+            Err(reason) if age_s > MAX_NEW_AGE_S => {
+                return self.only_store(wrap, origin, Some(&reason.text)).await;
+            }
             Err(reason) => {
                 return self.refuse(subject, Grounds::unverified(Cause::Routing, reason));
             }
@@ -55,15 +66,24 @@ impl OwnerService {
         }
     }
 
+    /// Stores a gift wrap without delivering it, and tells the client why.
+    async fn only_store(&self, wrap: Event, origin: Origin, why: Option<&str>) -> PublishResult {
+        let outcome = self.submit(wrap, origin, Target::ROUTED).await;
+        let why = why.filter(|_| outcome.ok() == (true, "".into()));
+        (outcome, why.map(|why| format!("stored here only: {why}").into()))
+    }
+
     /// The inboxes for a gift wrap; none if its recipient reads it here.
     async fn destinations(&self, wrap: &Event) -> Result<Vec<Destination>, Reason> {
         let (now, mut to, mut has_card) = (unix_now(), Vec::new(), false);
         let mut is_read_here =
             self.setup.inbox.store_undeliverable || !self.setup.routing.route(wrap, now).is_empty();
         let recipients: Vec<_> = parties(wrap).take(MAX_RECIPIENTS).collect();
+        let rights = self.setup.rights.rights().snapshot();
         for &user in &recipients {
             is_read_here |= self.setup.store.owners().contains(&user)
-                || self.clients.lock().knows(ClientFact::User(user), now);
+                || rights.permits(&user, Action::Read)
+                    && self.clients.lock().knows(ClientFact::User(user), now);
             let cards = self
                 .setup
                 .deliveries

@@ -16,7 +16,7 @@ use crate::{
     clock::unix_now,
     pipeline::{
         Candidate, ClientApp, EventWriter, LocalReason, Origin, Outcome, PublishResult, RelayHost,
-        Remark, RootPublisher, SharingRule, Target, Viewer, WayOut,
+        Remark, RootPublisher, SharingRule, Target, Viewer,
         config::SharedAuthors,
         event::refusals::{Cause, Grounds, Subject},
         rights::owners::{MAX_FRESH_AGE_S, explained},
@@ -171,7 +171,7 @@ impl OwnerService {
         // The client may be about to send it to a private topic, or it may answer a private event that is missing here.
         let waits = is_shareable
             && !(is_cached && local.is_none())
-            && origin.viewer().is_some_and(|viewer| self.uses_private(viewer, app, now));
+            && origin.viewer().is_some_and(|viewer| self.uses_private(viewer, app, event, now));
         let awaits_history = is_shareable
             && !evidence.is_ephemeral
             && local.is_none_or(|why| why == LocalReason::NewAuthor)
@@ -254,12 +254,18 @@ impl OwnerService {
     }
 
     /// Whether the client may send the same event to a private topic in a moment.
-    fn uses_private(&self, viewer: &Viewer, app: ClientApp, now: u64) -> bool {
-        let private = &self.setup.routing.private;
-        let mut usable = viewer.private_topics().iter();
-        // A local program may use all of them, so it counts only once it does.
-        let is_member = !viewer.is_trusted()
-            && usable.any(|name| private.way_out(name) == WayOut::PrivateTopic);
+    fn uses_private(&self, viewer: &Viewer, app: ClientApp, event: &Event, now: u64) -> bool {
+        // A local program may use all of them, so it counts only once it does. A phone cannot be recognized, because
+        // its address changes. And a client may authenticate only where it is asked to, so the author counts, too.
+        let is_local_program = viewer.is_trusted() && (app.is_own_page || !viewer.is_phone());
+        let is_member = !is_local_program
+            && self
+                .setup
+                .routing
+                .private
+                .rights()
+                .snapshot()
+                .admits_to_private_topic(viewer, event.pubkey);
         is_member || self.clients.lock().knows(ClientFact::UsesPrivate(app.program), now)
     }
 

@@ -134,6 +134,11 @@ impl Way for Topics<'_> {
         let private = &self.0.routing.private;
         let mut names = stored.placement.topics.clone();
         names.retain(|name| is_public || private.contains(name));
+
+        // A direct message at a private topic's URL is only for the clients there.
+        names.retain(|name| {
+            !private.contains(name) || private.way_out(name).bars(&stored.event, 0).is_none()
+        });
         if is_copied(&stored.event, stored.placement.audience) {
             names.extend(private.replica_topics());
         }

@@ -15,7 +15,7 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{
     Event,
-    inbox::{Card, InboxReply, MAX_WRAP_BYTES, MAX_WRAPS_PER_CONNECTION, Offer},
+    inbox::{Card, InboxReply, MAX_WRAP_AGE_S, MAX_WRAP_BYTES, MAX_WRAPS_PER_CONNECTION, Offer},
     kinds,
 };
 use nostr_gateway_sys::{
@@ -40,8 +40,6 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
 const PENALTY_DELAY: Duration = Duration::from_secs(1);
 /// Closes the connection at this count, because one proof of work admits the same gift wrap repeatedly.
 const MAX_USELESS_WRAPS: u8 = 3;
-/// Gift wraps are backdated by up to two days (NIP-59), and retried for seven.
-const MAX_AGE_S: u64 = 10 * 86_400;
 
 /// A running inbox.
 pub struct InboxServer {
@@ -147,7 +145,7 @@ impl Receiver {
         let event = event.filter(|event| {
             event.id == offer.id
                 && event.kind == kinds::GIFT_WRAP
-                && event.created_at >= unix_now().saturating_sub(MAX_AGE_S)
+                && event.created_at >= unix_now().saturating_sub(MAX_WRAP_AGE_S)
                 && parties(event).any(|key| key == self.card.user)
         });
         let event = event.ok_or(InboxReply::Refused)?;

@@ -251,6 +251,21 @@ impl Request<'_> {
 }
 
 impl Snapshot {
+    /// Whether the viewer may use a private topic, or could after authenticating with this key. Replicas do not count.
+    pub fn admits_to_private_topic(&self, viewer: &Viewer, key: PublicKey) -> bool {
+        self.topics.iter().filter(|(_, topic)| !topic.is_for_replicas).any(|(name, _)| {
+            viewer.private_topics().contains(name)
+                || self.is_active(&Right::Guest(name.clone(), key))
+                || self.is_active(&Right::Reader(name.clone(), key))
+        })
+    }
+
+    /// Whether the viewer could read at `/`, where direct messages are. A guest may know only its topic's URL.
+    pub fn lets_read_at_root(&self, viewer: &Viewer) -> bool {
+        let client = Client { resource: Resource::Root, ..viewer.request().clone() };
+        decide(self, Arc::new(client), viewer.keys().clone()).permissions().may_read
+    }
+
     /// Whether a private topic admits the author of a stored event, or the web site that wrote it.
     pub(crate) fn admits_writer(
         &self,

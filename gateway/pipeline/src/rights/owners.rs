@@ -106,7 +106,7 @@ pub trait RootPublisher: Send + Sync + 'static {
     fn publish(&self, event: Event, origin: Origin, app: ClientApp)
     -> BoxFuture<'_, PublishResult>;
 
-    /// Records that a client has authenticated with this key (NIP-42).
+    /// Records that a client has authenticated with this key (NIP-42), and can read its direct messages here.
     fn authenticated(&self, key: PublicKey);
 
     /// Records that a client uses a private topic, so that its events on `/` wait for a copy there.

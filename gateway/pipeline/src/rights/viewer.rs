@@ -7,7 +7,7 @@ use nostr_gateway_protocol::{
     room::{self, RoomId},
 };
 
-use super::{Action, Client, Permissions};
+use super::{Action, Client, Listener, Permissions};
 use crate::{
     Audience, LocalReason, Placement, Previous, PrivateTopics, QueryClient, Reach, Scope, WriterId,
     rights,
@@ -136,6 +136,15 @@ impl Viewer {
 
     pub(crate) const fn permissions(&self) -> &Permissions {
         &self.permissions
+    }
+
+    pub(super) fn request(&self) -> &Client {
+        &self.client
+    }
+
+    /// Whether it uses the port for phones.
+    pub fn is_phone(&self) -> bool {
+        self.client.listener == Listener::Phone
     }
 
     pub fn with_headers(mut self, headers: ClientHeaders) -> Self {

@@ -113,7 +113,9 @@ impl Session {
         }
 
         tracing::debug!("client authenticated");
-        self.relay.root.authenticated(key);
+        if self.relay.rights.snapshot().lets_read_at_root(&self.viewer.load()) {
+            self.relay.root.authenticated(key);
+        }
         self.note_private_use();
         Ok(())
     }

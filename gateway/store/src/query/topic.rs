@@ -3,28 +3,32 @@
 use std::collections::HashMap;
 
 use nostr_gateway_pipeline::{Span, StoreError, TopicIds};
-use nostr_gateway_protocol::{EventId, TopicName, kinds::TopicPart, private::mailbox::LoggedEvent};
+use nostr_gateway_protocol::{
+    EventId, TopicName,
+    kinds::{self, TopicPart},
+    private::mailbox::LoggedEvent,
+};
 use rusqlite::{Connection, Row, params};
 
 use super::lookup::topic_number;
-use crate::events::discarded;
+use crate::{events::discarded, replicas};
 
 /// Newest first, from the topic's own index, without reading other topics.
-pub(super) const REST: &str = "SELECT memberships.created_at, events.id FROM memberships \
+pub(super) const REST: &str = "SELECT memberships.created_at, events.id, events.kind FROM memberships \
          CROSS JOIN events ON events.row = memberships.event \
          WHERE memberships.topic = ?1 AND memberships.part = ?5 \
          AND memberships.created_at BETWEEN ?2 AND ?3 AND (?4 OR events.audience = 0 OR events.audience > 1) \
          ORDER BY memberships.created_at DESC";
 
 /// The same for the two small parts, from an index that contains only these.
-pub(super) const SMALL: &str = "SELECT memberships.created_at, events.id \
+pub(super) const SMALL: &str = "SELECT memberships.created_at, events.id, events.kind \
          FROM memberships INDEXED BY memberships_of_part \
          CROSS JOIN events ON events.row = memberships.event \
          WHERE memberships.topic = ?1 AND memberships.part = ?5 AND memberships.part < 2 \
          AND memberships.created_at BETWEEN ?2 AND ?3 AND (?4 OR events.audience = 0 OR events.audience > 1) \
          ORDER BY memberships.created_at DESC";
 
-pub(super) const GONE: &str = "SELECT created_at, id FROM gone \
+pub(super) const GONE: &str = "SELECT created_at, id, NULL FROM gone \
          WHERE topic = ?1 AND part = ?5 AND created_at BETWEEN ?2 AND ?3 AND cause < ?4 AND NOT wanted \
      ORDER BY created_at DESC";
 
@@ -58,11 +62,16 @@ pub(crate) fn topic_ids(
     let until = i64::try_from(span.until).unwrap_or(i64::MAX);
     let mut from = i64::try_from(span.from).unwrap_or(i64::MAX);
     let mut ids = Vec::new();
+
+    // The members of a private topic never get its direct messages, so they must not miss them.
+    let keeps_messages = is_private && !replicas::is_replica_topic(&snapshot, topic)?;
+    let is_listed = |kind: u16| !(keeps_messages && kinds::is_confidential(kind));
+
     // If one query drops older ids because of `max`, the next one does not read them.
     let mut read = |sql: &str, visible: i64| -> rusqlite::Result<()> {
         let mut statement = snapshot.prepare_cached(sql)?;
         let mut rows = statement.query(params![topic, from, until, visible, part.number()])?;
-        from = newest(&mut rows, max, from, &mut ids)?;
+        from = newest(&mut rows, max, from, is_listed, &mut ids)?;
         Ok(())
     };
     read(if part == TopicPart::Rest { REST } else { SMALL }, is_private.into())?;
@@ -122,10 +131,15 @@ fn newest(
     rows: &mut rusqlite::Rows<'_>,
     max: usize,
     from: i64,
+    is_listed: impl Fn(u16) -> bool,
     ids: &mut Vec<(i64, EventId)>,
 ) -> rusqlite::Result<i64> {
     let first = ids.len();
     while let Some(row) = rows.next()? {
+        if !row.get::<_, Option<u16>>(2)?.is_none_or(&is_listed) {
+            continue;
+        }
+
         let next = pair(row)?;
         let taken = ids.len() - first;
         if taken >= max {

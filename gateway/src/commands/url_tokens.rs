@@ -1,13 +1,17 @@
-//! Keeps the tokens in the URLs of streams from readers without a password: those of the admin listener, and browsers
-//! without a session.
+//! Keeps the tokens in the URLs of other relays from readers without a password: those of the admin listener, and
+//! browsers without a session.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{commands::preview::relay_name, protocol::normal_url, upstream::UpstreamConfig};
 
-/// Cuts each stream's URL down to its host and port, wherever a reply has it.
+const PROBLEMS: &str = "problems";
+
+/// Cuts a relay's URL down to its host and port, wherever a reply has it: that of each stream, and each that a problem
+/// names, such as one of a mailbox or the outbox.
 pub fn remove(reply: &mut Value, streams: &[UpstreamConfig]) {
     let mut urls = Vec::new();
+    find_urls(reply, false, &mut urls);
     for stream in streams {
         for url in stream.urls.iter().chain(&stream.discover).chain(&stream.fallback) {
             urls.push(url.clone());
@@ -27,11 +31,32 @@ pub fn remove(reply: &mut Value, streams: &[UpstreamConfig]) {
     }
 }
 
-/// Like [`remove`], for a reply that is plain text.
+/// Like [`remove`], for problems as plain text.
 pub fn remove_from_text(text: &mut String, streams: &[UpstreamConfig]) {
-    let mut reply = Value::from(text.as_str());
+    let mut reply = json!({ PROBLEMS: text });
     remove(&mut reply, streams);
-    reply.as_str().unwrap_or_default().clone_into(text);
+    reply[PROBLEMS].as_str().unwrap_or_default().clone_into(text);
+}
+
+/// Collects the URLs of relays in the texts of problems.
+fn find_urls(value: &Value, is_problem: bool, urls: &mut Vec<String>) {
+    match value {
+        Value::String(text) if is_problem => {
+            let words = text.split(|c: char| c.is_whitespace() || "`'\"(".contains(c));
+            let found =
+                words.filter(|word| word.starts_with("ws://") || word.starts_with("wss://"));
+            urls.extend(
+                found.map(|url| url.trim_end_matches([':', ';', ',', '.', ')']).to_owned()),
+            );
+        }
+        Value::Array(items) => items.iter().for_each(|item| find_urls(item, is_problem, urls)),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                find_urls(field, is_problem || name == PROBLEMS, urls);
+            }
+        }
+        _ => {}
+    }
 }
 
 fn replace(value: &mut Value, from: &str, to: &str) {
@@ -45,8 +70,6 @@ fn replace(value: &mut Value, from: &str, to: &str) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -63,5 +86,19 @@ mod tests {
         remove(&mut reply, &streams);
         let urls = ["wss://a", "wss://a", "wss://b:81"];
         assert_eq!(reply, json!({ "urls": urls, "all": [{ "text": "wss://a is down" }] }));
+    }
+
+    #[test]
+    fn a_relay_that_a_problem_names_loses_its_token_everywhere() {
+        let reply = |relay: &str| {
+            json!({
+                "url": "ws://127.0.0.1:4869/topic/town",
+                "topics": [{ "mailbox": relay }],
+                "status": { "problems": [{ "effect": format!("mail waits ({relay}: it is down); see `{relay}`.") }] },
+            })
+        };
+        let mut cut = reply("wss://a/key?x=1");
+        remove(&mut cut, &[]);
+        assert_eq!(cut, reply("wss://a"));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{error::Error, fmt::Display, net::IpAddr, sync::Arc};
 
+use nostr_gateway_pipeline::rights::Right;
 use nostr_gateway_pipeline::{
     audit::Actor,
     rights::moderation::{Change, RuleList},
@@ -119,7 +120,12 @@ impl AdminRequest<'_> {
             "banpubkey" => _ = rule_editor.ban(actor, key()?, params.reason()?).await?,
             "unbanpubkey" => rule_editor.unban(actor, key()?).await?,
             "allowpubkey" => rule_editor.allow(actor, key()?, params.reason()?).await?,
-            "unallowpubkey" => rule_editor.unallow(actor, key()?).await?,
+            "unallowpubkey" => {
+                rule_editor.unallow(actor, key()?).await?;
+                if rule_editor.snapshot().source(&Right::Listed(params.pubkey()?)).is_some() {
+                    return Err("the key stays allowed, because it is in the setting access.pubkeys; ban it".into());
+                }
+            }
             "banevent" => _ = rule_editor.ban(actor, event()?, params.reason()?).await?,
             "unbanevent" => rule_editor.unban(actor, event()?).await?,
             "allowevent" => rule_editor.allow(actor, event()?, params.reason()?).await?,

@@ -21,6 +21,9 @@ use crate::{
     tasks,
 };
 
+const OTHERS_FILES: &str = "their files from other gateways are evicted beyond files.others_bytes, even if no member has a \
+    copy; to keep them, first add the key to files.keep_authors, and restart";
+
 fn by_author(key: PublicKey) -> Filter {
     Filter { authors: Some(vec![key]), ..Filter::default() }
 }
@@ -169,6 +172,7 @@ impl Irreversible for OwnerRemove {
 
         Ok(Preview::of(format!("lets retention and storage.max_bytes remove the events of {npub}"))
             .events(events)
+            .note_if(events.private > 0, OTHERS_FILES)
             .note("the key of their inbox, if they have one, is deleted")
             .note_if(events.unsent > 0, "their pending events are still sent")
             .note_if(

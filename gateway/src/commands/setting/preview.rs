@@ -162,6 +162,15 @@ fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
         "storage.max_refusals" if after.storage.max_refusals < before.storage.max_refusals => {
             "the next start deletes the recorded refusals beyond that"
         }
+        "files.keep_authors"
+            if before
+                .files
+                .keep_authors
+                .iter()
+                .any(|key| !after.files.keep_authors.contains(key)) =>
+        {
+            "the next start evicts the files of the removed keys beyond files.others_bytes, even if no member has a copy"
+        }
         "files.others_bytes" if after.files.others_bytes < before.files.others_bytes => {
             "the next start evicts the files of other members beyond that; 0 keeps none"
         }

@@ -52,6 +52,20 @@ async function setMuted(key, isMuted) {
 	rereadEvents();
 }
 
+/**
+ * Whether a mute has had its effect is read from the relay, because the plugin may check only other topics, kinds or
+ * sources, or be in shadow mode.
+ * @type {(place: Place, note: NostrEvent) => Promise<void>}
+ */
+async function mute(place, { id, pubkey }) {
+	await setMuted(pubkey, true);
+	if ((await place.relay.query([{ ids: [id] }])).length > 0)
+		throw new Error(
+			"The author is on the list, but the plugin blocklist does not hide this note. See its scope and mode under Moderation → Plugins.",
+		);
+	toast("Muted. You can undo it under Moderation.");
+}
+
 /** @type {(key: string, refresh: Refresh) => void} */
 export function askToUnmute(key, refresh) {
 	const effect = "Their stored notes are shown again, and bridges can then send them to relays.";
@@ -179,8 +193,7 @@ export async function askToModerate(place, note) {
 		async (values) => {
 			if (values.action === "ban") return askToBan(note.pubkey);
 			if (values.publish) await report(place, note, values.action === "mute", values.type);
-			else if (values.action === "mute")
-				await setMuted(note.pubkey, true).then(() => toast("Muted. You can undo it under Moderation."));
+			else if (values.action === "mute") await mute(place, note);
 			else await command("hide", { id: note.id }).then(() => toast("Hidden. You can undo it under Moderation."));
 			rereadEvents();
 			// A plugin hides the targets of a report just after it is stored.

@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     files::File,
+    files_kept::synchronized_files,
     private_people::friend,
     private_topics::{becomes, home, publish},
 };
@@ -43,6 +44,26 @@ async fn a_picture_reaches_all_members_and_is_deleted_with_its_last_note() {
         file.wait_for_disk(at, false).await;
         file.assert_unknown(at, &[]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_picture_that_only_a_tag_links_reaches_the_members() {
+    let (admin, keys) = (home(None).await, Keys::generate());
+    let member = friend(&admin, "member").await;
+    let files = ["a", "b", "c"].map(File::picture);
+    for file in &files {
+        assert_eq!(file.upload(&admin, &keys, &[]).await.status, 200);
+    }
+
+    let [inline, cover, emoji] =
+        files.each_ref().map(|file| format!("http://{}/{}.gif", admin.relay, file.hash));
+    let tags: &[&[&str]] = &[&["d", "trip"], &["image", &cover], &["emoji", "cat", &emoji]];
+    let article = [events::event(&keys, 30_023, &inline, tags, events::now())];
+    publish(&admin, &article).await;
+    becomes(&member, &article).await;
+
+    assert_eq!(synchronized_files(&member).await["present"], 3);
+    assert_eq!(files.each_ref().map(|file| file.path(&member).exists()), [true; 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -24,7 +24,8 @@ use crate::{
         sharing::{builder, npub},
     },
     nat::start_iroh_relay,
-    sharing::{neighbor_of, sorted_ids, wait_until_located},
+    phone,
+    sharing::{locate, neighbor_of, sorted_ids, wait_until_located},
     sync_differences::with_clock,
 };
 
@@ -210,6 +211,55 @@ async fn deliveries_end_after_a_week_and_cards_expire() {
     let next =
         event(&Keys::generate(), 1_059, "", &[&["p", &bob.public_key().to_hex()]], now() + LATER_S);
     RawClient::connect(&sender.url()).await.publish_rejected(&next, "error").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backdated_message_is_delivered_or_its_ok_says_why_not() {
+    let (_recipient, mut bob, _) = direct_inbox(Keys::generate()).await;
+    let (sender, unknown) = (direct("sender").start().await, Keys::generate());
+    let mut client = RawClient::connect(&sender.url()).await;
+    client.publish_accepted(&bob.card).await;
+
+    let mut queued = Vec::new();
+    for (recipient, age_h, is_accepted, start) in [
+        (&bob.keys, 241, true, "stored here only: inboxes take no message that old"),
+        (&bob.keys, 239, true, "queued"),
+        (&bob.keys, 73, true, "queued"),
+        (&bob.keys, 71, true, "queued"),
+        (&unknown, 73, true, "stored here only: no inbox is known"),
+        (&unknown, 71, false, "error: no inbox is known"),
+    ] {
+        let tags: &[&[&str]] = &[&["p", &recipient.public_key().to_hex()]];
+        let wrap = event(&Keys::generate(), 1_059, "sealed", tags, now() - age_h * 3_600);
+        let ok = client.publish(&wrap).await;
+        assert!(ok.0 == is_accepted && ok.1.starts_with(start), "{age_h} hours: {ok:?}");
+
+        if start == "queued" {
+            wait_until_located(&sender, &wrap, "/deliveries/0/state", "delivered").await;
+            queued.push(wrap);
+        } else if is_accepted {
+            assert_eq!(locate(&sender, &wrap).await["deliveries"], json!([]), "{age_h} hours");
+        }
+    }
+    assert_eq!(sorted_ids(&mut bob.client, json!({"kinds": [1_059]})).await, events::ids(&queued));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_for_a_guest_is_refused_until_the_guest_can_read_it() {
+    let gateway = builder("gateway").set("relay", "phone_listen", "'127.0.0.1:0'").start().await;
+    let guest = Keys::generate();
+    gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
+    let allowed = gateway.command(&["topic", "allow", "den", &npub(&guest), "--json"]).await.json();
+    let (mut sender, wrap) = (RawClient::connect(&gateway.url()).await, wrap_for(&guest));
+
+    // The port for phones serves a guest only at the topic's URL, which has no messages from `/`.
+    phone::connect(allowed["url"].as_str().unwrap(), &guest).await;
+    let refusal = format!("error: no inbox is known for {}; nothing was sent", npub(&guest));
+    assert_eq!(sender.publish(&wrap).await, (false, refusal));
+
+    let mut at_root = log_in(&gateway, &guest).await;
+    sender.publish_accepted(&wrap).await;
+    assert_eq!(at_root.live("messages").await["id"], wrap.id.to_hex());
 }
 
 #[tokio::test(flavor = "multi_thread")]

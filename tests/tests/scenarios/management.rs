@@ -489,6 +489,26 @@ async fn changes_to_the_access_list_apply_immediately() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unallowing_a_key_of_the_configuration_fails_and_names_the_remedy() {
+    let (admin, member) = (Keys::generate(), Keys::generate());
+    let key = member.public_key().to_hex();
+    let gateway = managed("list", &admin)
+        .set("access", "write", r#""list""#)
+        .set("access", "pubkeys", &format!("[{key:?}]"))
+        .start()
+        .await;
+    let mut client = RawClient::connect_as(&gateway.url(), &[&member]).await;
+
+    // The second time, only the configuration lists the key.
+    call(&gateway, &admin, "allowpubkey", json!([key])).await;
+    for _ in 0..2 {
+        let error = fails(&gateway, &admin, "unallowpubkey", json!([key])).await;
+        assert!(error.contains("access.pubkeys") && error.contains("ban it"), "{error}");
+    }
+    client.publish_accepted(&events::note(&member, "still allowed")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn bans_apply_to_gossip_and_upstream_relays() {
     let admin = Keys::generate();
     let testnet = Testnet::on_loopback(DHT_TESTNET).await;

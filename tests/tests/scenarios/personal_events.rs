@@ -10,7 +10,10 @@ use nostr_sdk::Keys;
 use serde_json::json;
 
 use crate::{
-    common::sharing::{builder, npub},
+    common::{
+        sharing::{builder, npub},
+        tools_export::{file, lines},
+    },
     sharing::{in_topic, sorted_ids},
 };
 
@@ -143,6 +146,7 @@ async fn a_relays_drafts_and_groups_enter_a_public_topic_only_if_the_filter_asks
         (json!({"kinds": [1, 30_024]}), &[0, 1]),
         (json!({"kinds": [9]}), &[3]),
         (json!({"#h": ["club"]}), &[3]),
+        (json!({"kinds": [39_002]}), &[5]),
     ];
     let gateway = builder("gateway").start().await;
 
@@ -155,6 +159,8 @@ async fn a_relays_drafts_and_groups_enter_a_public_topic_only_if_the_filter_asks
                 event(&author, 30_024, "draft", &[&["d", "letter"]], now()),
                 event(&author, 5, "", &[&["a", &old_draft]], now()),
                 event(&author, 9, "for the club", &[&["h", "club"]], now()),
+                event(&author, 39_000, "", &[&["d", "club"], &["name", "Club"]], now()),
+                event(&author, 39_002, "", &[&["d", "club"], &["p", &"a".repeat(64)]], now()),
             ];
             let relay = ScriptedRelay::with_events(Script::default(), &all).await;
             filter["authors"] = json!([author.public_key()]);
@@ -182,6 +188,27 @@ async fn a_relays_drafts_and_groups_enter_a_public_topic_only_if_the_filter_asks
             assert_eq!(sorted_ids(&mut town, of_author).await, expected, "{command} {text}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_description_of_a_group_stays_here_when_it_is_published_or_imported() {
+    let (gateway, author) = (builder("gateway").start().await, Keys::generate());
+
+    // Kinds 39000 to 39005 describe a group (NIP-29). Those on either side are ordinary.
+    let [published, imported] = ["published", "imported"].map(|group| {
+        [38_999, 39_000, 39_001, 39_002, 39_005, 39_006]
+            .map(|kind| event(&author, kind, "", &[&["d", group]], now()))
+    });
+    let mut client = RawClient::connect_as(&gateway.url(), &[&author]).await;
+    for event in &published {
+        client.publish_accepted(event).await;
+    }
+    let (_dir, path) = file(&lines(&imported));
+    gateway.command(&["import", &path]).await.assert_success();
+
+    client.assert_stored(&events::ids(published.iter().chain(&imported))).await;
+    let ordinary = [&published[0], &published[5], &imported[0], &imported[5]];
+    assert_eq!(in_topic(&gateway, "town").await, events::ids(ordinary));
 }
 
 #[tokio::test(flavor = "multi_thread")]

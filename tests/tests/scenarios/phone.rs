@@ -17,7 +17,7 @@ async fn start(port: u16) -> Gateway {
 }
 
 /// Runs `phone on` for this key, and returns the URL.
-async fn phone_on(gateway: &Gateway, keys: &Keys) -> String {
+pub async fn phone_on(gateway: &Gateway, keys: &Keys) -> String {
     let reply = gateway.command(&["phone", "on", &keys.public_key().to_hex(), "--json"]).await;
     reply.json()["urls"][0].as_str().unwrap().to_owned()
 }
@@ -28,7 +28,7 @@ async fn authenticated(mut client: RawClient, keys: &Keys, url: &str) -> RawClie
     client
 }
 
-async fn connect(url: &str, keys: &Keys) -> RawClient {
+pub async fn connect(url: &str, keys: &Keys) -> RawClient {
     authenticated(RawClient::connect(url).await, keys, url).await
 }
 

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::{
     common::sharing::{builder, npub},
+    phone::{self, phone_on},
     private_topics::{becomes, invite},
     sharing::{in_topic, locate, neighbor_of, sorted_ids, wait_until_located},
 };
@@ -126,6 +127,43 @@ async fn only_clients_of_private_topics_wait_even_after_a_crash() {
     gateway.sigkill().await;
     let gateway = gateway.restart().await;
     wait_until_located(&gateway, &waits, "/topics/0/name", "town").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_phone_and_an_unauthenticated_guest_or_reader_wait_for_the_private_copy() {
+    // All three are owners, because the rule shares only their events at once from any client.
+    let [owner, guest, reader] = [(); 3].map(|()| Keys::generate());
+    let gateway = builder("gateway")
+        .open_access()
+        .set("relay", "owners", &format!("{:?}", [&owner, &guest, &reader].map(npub)))
+        .set("relay", "phone_listen", "'127.0.0.1:0'")
+        .table(&format!("[[private_topic]]\nname = 'den'\nreaders = ['{}']", npub(&reader)))
+        .start()
+        .await;
+    gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
+    gateway.command(&["topic", "allow", "den", &npub(&guest)]).await.assert_success();
+    let phone_url = phone_on(&gateway, &owner).await;
+    let remote = async || {
+        let headers = [("X-Forwarded-For", "203.0.113.7")];
+        RawClient::try_connect_with(&gateway.url(), &headers).await.unwrap()
+    };
+
+    // The copies come from a client that the gateway cannot link to the first, as after a change of address.
+    let mut den = program(&gateway.topic_url("den"), "unrelated").await;
+    let mut audiences = Vec::new();
+    for (row, author, mut root) in [
+        ("phone", &owner, phone::connect(&phone_url, &owner).await),
+        ("guest", &guest, remote().await),
+        ("reader", &reader, remote().await),
+    ] {
+        let (secret, marker) = (note(author, "secret"), note(author, "public"));
+        root.publish_accepted(&secret).await;
+        den.publish_accepted(&secret).await;
+        root.publish_accepted(&marker).await;
+        wait_until_located(&gateway, &marker, "/topics/0/name", "town").await;
+        audiences.push((row, locate(&gateway, &secret).await["audience"].take()));
+    }
+    assert!(audiences.iter().all(|(_, audience)| audience == "private"), "{audiences:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

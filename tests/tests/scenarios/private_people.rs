@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::{
     private_topics::{becomes, builder, held, home, invite, joined, notes, publish},
     removals::support::unconfirmed,
+    sharing::locate,
 };
 
 pub const SOON: Duration = Duration::from_secs(60);
@@ -59,6 +60,24 @@ async fn members_are_shown_and_removed_by_name() {
     members_until(&admin, "all have heard of it", |list| list["removals"] == json!([])).await;
     becomes(&away, &all).await;
     assert_eq!(held(&one).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_message_at_the_topics_url_is_neither_promised_to_members_nor_missed() {
+    let admin = home(None).await;
+    let member = friend(&admin, "member").await;
+    let (wrap, marker) = (events::wrap_for(&Keys::generate()), notes(1, "marker"));
+    let (accepted, text) = RawClient::connect(&admin.topic_url("den")).await.publish(&wrap).await;
+    assert!(accepted && text.starts_with("stored here only"), "{text}");
+    publish(&admin, &marker).await;
+    becomes(&member, &marker).await;
+
+    for gateway in [&admin, &member] {
+        assert_eq!(run(gateway, "topic sync den").await, "den is in sync");
+    }
+    assert_eq!(locate(&admin, &wrap).await["topics"], json!([]));
+    assert_eq!(locate(&admin, &marker[0]).await["topics"][0]["name"], "den");
+    member.command(&["where", &wrap.id.to_hex()]).await.assert_fails(1, &["not stored here"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -56,14 +56,14 @@ async fn the_commands_that_are_named_for_other_formats_work() {
             .unwrap()
             .success()
     );
-    for (path, count) in [
-        (format!("{SAMPLES}/nostr.db"), 6),
-        (format!("{SAMPLES}/haven.zip"), 6),
-        (psql, 1),
-        (tar, 2),
+    for (path, count, flags, repeated) in [
+        (format!("{SAMPLES}/nostr.db"), 6, &[][..], "import -"),
+        (format!("{SAMPLES}/haven.zip"), 6, &["--no-topics"], "import --no-topics -"),
+        (psql, 1, &["--topic", "town"], "import --topic 'town' -"),
+        (tar, 2, &["--budget", "--skip-undecided"], "import --budget --skip-undecided -"),
     ] {
-        let builder = GatewayBuilder::new(GATEWAY, "A");
-        let refused = builder.command(&["import", &path]).await;
+        let builder = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]);
+        let refused = builder.command(&[&["import", &path], flags].concat()).await;
         let is_preview = |line: &str| line.starts_with("this ") || line.starts_with("  ");
         assert_eq!(
             (
@@ -74,14 +74,14 @@ async fn the_commands_that_are_named_for_other_formats_work() {
             (Some(1), "", 2),
             "{refused:?}"
         );
-        let command = refused
-            .stderr
-            .split_once("run: ")
-            .unwrap()
-            .1
-            .trim()
-            .strip_suffix("| nostr-gateway import -")
-            .unwrap();
+
+        // Without the flags, the events would go to another gateway or topic.
+        let advice = refused.stderr.split_once("run: ").unwrap().1.trim();
+        let (command, import) = advice.rsplit_once(" | ").unwrap();
+        let (config, data_dir) = (builder.config_file(), builder.data_dir());
+        let global = format!("--config {} --data-dir {}", config.display(), data_dir.display());
+        assert_eq!(import, format!("nostr-gateway {global} {repeated}"));
+
         let converted = Command::new("sh").args(["-c", command]).output().unwrap();
         assert_ne!(converted.status.code(), Some(127), "a program of `{command}` is missing");
         let (_dir, path) = file(&[String::from_utf8(converted.stdout).unwrap()]);

@@ -1,7 +1,7 @@
 //! What relays see of a mailbox, and what their faults do to it.
 
 use nostr_gateway_tests::{
-    Gateway, events, free_port, poll_until,
+    Gateway, events, free_port, http, poll_until,
     scripted::{Auth, Habits, OnEvent, Script, ScriptedRelay},
 };
 use nostr_sdk::Keys;
@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{filled_slots, friends, mail_until, start_relay};
 use crate::{
     private_people::{SOON, friend, members_until, run},
-    private_topics::{becomes, home, notes, publish},
+    private_topics::{becomes, builder, home, notes, publish},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,6 +134,41 @@ async fn the_command_and_a_stop_try_a_relay_again_that_was_down() {
     write_during_outage(&ada, &written[1..]).await;
     ada.interrupt().await;
     becomes(&bob.restart().await, &written).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_without_a_password_get_no_token_of_a_failing_relay() {
+    let mut relay = start_relay().await;
+    let host = relay.url().trim_end_matches('/').to_owned();
+    let ada = builder("A", None).set("outbox", "allow_private_relays", "true").start().await;
+    run(&ada, "topic create den --private").await;
+    let mut bob = friend(&ada, "Bob").await;
+    run(&ada, &format!("topic mailbox den {host}/sesame-of-ada")).await;
+    run(&bob, &format!("topic mailbox den {host}/bob?key=sesame-of-bob")).await;
+    members_until(&ada, "it knows the member's mailbox", |list| {
+        list["mailbox"]["members"][0].is_object()
+    })
+    .await;
+
+    bob.interrupt().await;
+    relay.stop();
+    publish(&ada, &notes(1, "hello")).await;
+    run(&ada, "topic mailbox den").await;
+    poll_until("the operator sees both URLs", SOON, async || {
+        let listed = run(&ada, "problem list --json").await;
+        (listed.contains("sesame-of-ada") && listed.contains("sesame-of-bob")).then_some(())
+    })
+    .await;
+
+    let origin = format!("http://{}", ada.relay);
+    for response in [
+        http::get(&ada.admin, "/status").await,
+        http::get(&ada.admin, "/health?strict").await,
+        http::with_body(&ada.relay, "POST", "/page/overview", &[("Origin", &origin)], "{}").await,
+    ] {
+        let body = response.body;
+        assert!(body.contains(&format!("because of {host}")) && !body.contains("sesame"), "{body}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

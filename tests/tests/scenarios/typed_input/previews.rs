@@ -447,6 +447,31 @@ async fn a_change_that_opens_something_is_not_called_harmless() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_preview_says_when_the_files_of_a_key_are_no_longer_kept() {
+    let (author, other) = (Keys::generate(), Keys::generate());
+    let gateway = with_notes(&author).await;
+    gateway.add_owner(&author).await;
+    gateway.add_owner(&other).await;
+    let [author, other, new] = [author, other, Keys::generate()].map(|keys| keys.public_key());
+    stdout(&gateway, &format!("config set files.keep_authors {other}")).await;
+
+    // Only private notes have files.
+    let mut table = Table::default();
+    for (line, evicts) in [
+        (format!("owner remove {author}"), true),
+        (format!("owner remove {other}"), false),
+        (format!("config set files.keep_authors {new}"), true),
+        ("config unset files.keep_authors".to_owned(), true),
+        (format!("config set files.keep_authors {other},{new}"), false),
+    ] {
+        let text = stdout(&gateway, &format!("{line} --dry-run")).await;
+        let is_right = text.contains("beyond files.others_bytes") == evicts;
+        table.check(&line, is_right, "a warning only if files may be evicted", text);
+    }
+    table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_preview_of_a_setting_has_the_typed_value_beside_a_variable() {
     let gateway = builder().env("NOSTR_GATEWAY_STORAGE__MAX_BYTES", "5GB").start().await;
     publish(&gateway, "town", &[events::note(&Keys::generate(), &"x ".repeat(100_000))]).await;

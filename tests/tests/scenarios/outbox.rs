@@ -4,12 +4,13 @@ use nostr_gateway_tests::{
     Gateway, REPLY_TIMEOUT, RawClient, ScriptedRelay,
     events::{self, event, note, now},
     free_port, poll_until,
-    scripted::Script,
+    scripted::{OnEvent, Script},
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
 use crate::{
+    bridge::stream,
     common::sharing::{builder, npub},
     problems::support::{arrives, publish, relay, relay_list, with_outbox},
     removals::support::{answer_to, publish_waiting},
@@ -325,4 +326,30 @@ async fn a_new_write_relay_gets_the_current_lists_but_no_delivered_notes() {
     let moved = event(&owner, 10_002, "", tags, now());
     publish(&gateway, &moved).await;
     wait_until_exactly(&second, &[&moved, &follows]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn where_says_that_the_relay_of_the_outbox_or_of_a_stream_keeps_a_newer_version() {
+    let script = Script::on_event(OnEvent::Refuse("replaced: have newer event".to_owned()));
+    let (own, bridged) =
+        (ScriptedRelay::start(script.clone()).await, ScriptedRelay::start(script).await);
+    let owner = Keys::generate();
+    let gateway = with_outbox(&owner).table(&stream("s", &bridged.url(), "up", "")).start().await;
+    let profile = event(&owner, 0, "{}", &[], now());
+    publish(&gateway, &relay_list(&owner, &[&own])).await;
+    publish(&gateway, &profile).await;
+
+    for (by, relay) in [("relay", &own), ("stream", &bridged)] {
+        let answer = poll_until("the relay has answered", REPLY_TIMEOUT, async || {
+            let located = locate(&gateway, &profile).await;
+            let mut deliveries = located["deliveries"].as_array()?.iter();
+            deliveries.find(|one| one["to"] == relay.url() && one["state"] != "pending").cloned()
+        })
+        .await;
+        let shown = ["by", "state", "detail"].map(|key| &answer[key]);
+        assert_eq!(shown, [by, "failed", "the relay keeps a newer version"]);
+    }
+    let text = gateway.command(&["where", &profile.id.to_hex()]).await.stdout;
+    assert_eq!(text.matches("the relay keeps a newer version").count(), 2, "{text}");
+    assert_eq!(gateway.command(&["waiting", "--json"]).await.json()["failed"], json!([]));
 }

@@ -1,10 +1,10 @@
-//! Tests that a stream fetches again what a limit or a repair has cost. The tests of the crate `upstream` cross bans
+//! Tests that a stream fetches again what a limit, a downloaded list or a repair has cost. The tests of the crate `upstream` cross bans
 //! and plugins with sources, and those of `mailbox` cover mail.
 
 use std::{fs, time::Duration};
 
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, RawClient, ScriptedRelay,
+    Gateway, GatewayBuilder, RawClient, ScriptedRelay, WebServer,
     events::{event, now},
     poll_until,
     scripted::Script,
@@ -52,6 +52,26 @@ async fn what_a_limit_has_refused_or_removed_returns_when_it_is_lifted() {
 
         is_complete_with(&unlimited.start().await, 3).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_downloaded_list_has_refused_returns_when_it_changes() {
+    let relay = ScriptedRelay::with_events(Script::default(), &three_notes()).await;
+    let server = WebServer::start().await;
+    let config = format!("lists = ['{}']", server.set("/list", "200 OK", "casino\noldest\n"));
+    let builder = builder("A").install_shipped_plugin("blocklist", &config, &["downloads"]);
+    let mut gateway = builder.clone().start().await;
+    gateway.log_line(TIMEOUT, |line| line.contains("uses a new copy")).await;
+    gateway.interrupt().await;
+
+    let builder = builder.upstream("bridge", &relay.url(), "town");
+    let mut gateway = builder.clone().start().await;
+    is_complete_with(&gateway, 2).await;
+    gateway.interrupt().await;
+
+    // A start downloads the list.
+    server.set("/list", "200 OK", "casino\n");
+    is_complete_with(&builder.start().await, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -24,6 +24,10 @@ struct Scene {
 
 impl Scene {
     async fn new() -> Self {
+        Self::with(|builder| builder).await
+    }
+
+    async fn with(change: impl FnOnce(GatewayBuilder) -> GatewayBuilder) -> Self {
         let [owner, friend] = [(); 2].map(|()| Keys::generate());
         let own = ScriptedRelay::start(Script::default()).await;
         let theirs = ScriptedRelay::start(Script::default()).await;
@@ -31,7 +35,7 @@ impl Scene {
         own.store(&event(&owner, 10_002, "", &[&["r", &own.url()]], now() - 900));
         own.store(&event(&friend, 10_002, "", &[&["r", &theirs.url()]], now() - 900));
         let gateway = GatewayBuilder::new(GATEWAY, "timeline").default_sharing("global");
-        Self { owner, friend, own, theirs, gateway: gateway.start().await }
+        Self { owner, friend, own, theirs, gateway: change(gateway).start().await }
     }
 
     /// Returns what `timeline on` prints, once the timeline is live.
@@ -84,6 +88,27 @@ async fn it_names_the_default_topics_and_the_missing_people_and_can_leave_the_to
     let mention = scene.mention();
     RawClient::connect(&scene.gateway.url()).await.publish_accepted(&mention).await;
     relay_gets(&scene.own, &mention).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_person_whose_posts_a_plugin_has_refused_is_not_listed_as_not_found() {
+    let scene = Scene::with(|builder| builder.blocklist(&[], &["casino"])).await;
+    let [friend, silent] =
+        [&scene.friend, &Keys::generate()].map(|keys| keys.public_key().to_hex());
+    scene.own.store(&event(&scene.owner, 3, "", &[&["p", &friend], &["p", &silent]], now() - 600));
+    let refused = event(&scene.friend, 1, "casino", &[], now() - 3_600);
+    scene.theirs.store(&refused);
+    scene.turn_on(&[]).await;
+
+    poll_until("the post is refused", SOON, async || {
+        let listed = scene.gateway.command_after_edit(&["refused", "--json"]).await.stdout;
+        listed.contains(&refused.id.to_hex()).then_some(())
+    })
+    .await;
+    poll_until("only the silent person is not found", SOON, async || {
+        (scene.status().await["not_found"] == json!({"count": 1, "keys": [silent]})).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

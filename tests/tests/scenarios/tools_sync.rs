@@ -2,7 +2,7 @@
 
 use nostr_gateway_tests::{
     Gateway, GatewayBuilder, RawClient, ReferenceRelay, ScriptedRelay, events,
-    scripted::{Auth, Script},
+    scripted::{Auth, OnEvent, Script},
 };
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
@@ -168,6 +168,33 @@ async fn plugins_know_the_origin_of_events_that_sync_sends() {
     let up = gateway.command(&["sync", &relay.url(), "--direction", "up", "--json"]).await.json();
     assert_eq!((&up["sent"], &up["stayed"]), (&json!(1), &json!(1)), "{up}");
     assert_eq!(relay.ids(), [imported.id.to_hex()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sync_counts_a_version_that_the_relay_does_not_keep_as_superseded() {
+    let gateway = GatewayBuilder::new(GATEWAY, "A").topics(&["town"]).start().await;
+    let keys = Keys::generate();
+    let all = [0, 1, 30_023].map(|kind| events::event(&keys, kind, "{}", &[], events::now()));
+    import(&gateway, &all, &["--topic", "town"]).await;
+
+    let replaced = OnEvent::Refuse("replaced: have newer event".to_owned());
+    for (answer, kind, sent, superseded) in [
+        (OnEvent::Store, 0, 1, 0),
+        (replaced, 0, 0, 1),
+        (OnEvent::Duplicate, 0, 0, 1),
+        (OnEvent::Duplicate, 30_023, 0, 1),
+        (OnEvent::Duplicate, 1, 1, 0),
+    ] {
+        let relay = ScriptedRelay::start(Script::on_event(answer)).await;
+        let filter = json!({"kinds": [kind]}).to_string();
+        let up = ["sync", &relay.url(), "--direction", "up", "--filter", &filter];
+        let reply = gateway.command(&[&up[..], &["--json"]].concat()).await.json();
+        let counts = ["sent", "superseded", "not_taken"].map(|name| &reply[name]);
+        assert_eq!(counts, [sent, superseded, 0], "kind {kind}: {reply}");
+
+        let text = gateway.command(&up).await.stdout;
+        assert_eq!(text.contains("keeps another version of 1 event"), superseded == 1, "{text}");
+    }
 }
 
 /// The relay requires authentication (NIP-42), and the command authenticates only with `--auth`.

@@ -2,6 +2,7 @@
 
 mod answers;
 mod invites;
+mod list_history;
 mod pauses;
 mod queues;
 mod readers;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use nostr_gateway_tests::{Gateway, RawClient, events, free_port};
+use nostr_gateway_tests::{Gateway, RawClient, events, free_port, poll_until};
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
@@ -17,7 +17,7 @@ use crate::{
         plugin_programs::{self, state},
         sharing::npub,
     },
-    private_people::run,
+    private_people::{SOON, run},
     private_topics::becomes,
     problems::support::{backup, stopped_relay},
     sharing::in_topic,
@@ -198,6 +198,30 @@ async fn plugins_get_no_revoked_grant_back_and_stay_disabled() {
     run(&gateway, "plugin enable disabled").await;
     let granted = rights(&gateway, |right| right["detail"] == "program").await;
     assert_eq!(granted, ["plugin disabled", "plugin kept"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_moderator_from_after_the_backup_outlives_a_restore() {
+    let mut gateway = machine("gateway").start().await;
+    let moderator = Keys::generate();
+    let file = backup(&gateway, "").await;
+    run(&gateway, "plugin add moderators --grant kv,lookup,hiding,known-authors").await;
+    run(&gateway, &format!("topic moderators town --add {}", npub(&moderator))).await;
+
+    for _ in 0..2 {
+        restore_in_place(&mut gateway, &file).await;
+    }
+    let gateway = gateway.restart().await;
+    let listed = run(&gateway, "topic moderators town").await;
+    assert!(listed.contains(&npub(&moderator)), "{listed}");
+
+    let rude = events::note(&Keys::generate(), "rude");
+    let tags: &[&[&str]] = &[&["e", &rude.id.to_hex(), "spam"]];
+    let mut town = RawClient::connect(&gateway.topic_url("town")).await;
+    town.publish_accepted(&rude).await;
+    town.publish_accepted(&events::event(&moderator, 1_984, "", tags, events::now())).await;
+    let is_hidden = async || (town.count(&[json!({"kinds": [1]})]).await == 0).then_some(());
+    poll_until("the report hides the note", SOON, is_hidden).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

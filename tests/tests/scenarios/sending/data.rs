@@ -16,7 +16,8 @@ use super::{
     destination::{neighbor, readable},
     support::{
         DAY_S, arrives, assert_says, bridge, eventually, has_problem, keep_file, next_second, note,
-        publish, relay, release, run, wait_for_problem, wait_until_visible,
+        publish, relay, relay_list, release, run, wait_for_problem, wait_until_acknowledged,
+        wait_until_visible,
     },
 };
 use crate::GATEWAY;
@@ -44,6 +45,39 @@ pub async fn restore(cell: &mut Cell) {
     run(&cell.gateway, "backup backup").await;
     cell.write("after the backup", Sent).await;
     cell.command("restore backup --force").await;
+    cell.check().await;
+}
+
+/// The new list is delivered before the restore, so it is not kept as an owed event.
+pub async fn restore_after_new_relay_list(cell: &mut Cell) {
+    cell.check().await;
+    run(&cell.gateway, "backup backup").await;
+    let new = relay().await;
+    let list = relay_list(&cell.user, &new, 0);
+    publish(&cell.gateway.url(), &list).await;
+    arrives(&new, &list).await;
+    wait_until_acknowledged(&cell.gateway, &list).await;
+
+    cell.command("restore backup --force").await;
+    let later = cell.write("after the restore", Withheld).await;
+    cell.expect(&list, Either);
+    arrives(&new, &later).await;
+    wait_until_acknowledged(&cell.gateway, &later).await;
+    cell.compare().await;
+}
+
+/// The gateway is not in the topic at the time of the backup.
+pub async fn restore_after_joining(cell: &mut Cell) {
+    cell.check().await;
+    run(&cell.gateway, "topic sync town").await;
+    cell.peer.as_mut().unwrap().stop().await;
+    run(&cell.gateway, "topic leave town").await;
+    run(&cell.gateway, "backup backup").await;
+    run(&cell.gateway, "topic join town").await;
+    let later = cell.write("after the backup", Sent).await;
+
+    cell.command("restore backup --force").await;
+    assert_says(&run(&cell.gateway, "waiting").await, &later.id.to_hex());
     cell.check().await;
 }
 

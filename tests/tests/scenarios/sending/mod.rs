@@ -107,6 +107,8 @@ table! {
         Stream, Running | Stopped, data::restore();
         Topic,  Running | Stopped, data::restore();
         Stream, Running | Stopped, data::restore_without_fetched();
+        Outbox, Running | Stopped, data::restore_after_new_relay_list();
+        Topic,  Running | Stopped, data::restore_after_joining();
     }
     a_restore_sends_nothing_that_was_kept_back {
         Stream, Running | Stopped, moderation::restore_after(Ban);
@@ -202,6 +204,10 @@ table! {
         Stream, Running | Stopped, moderation::ban_moderator();
         Stream, Running | Stopped, moderation::remove_used_list(Ban);
         Stream, Running | Stopped, moderation::remove_used_list(Delete);
+    }
+    a_new_owners_hidden_events_wait_for_a_decision {
+        Stream, Running | Stopped, moderation::add_owner_of_hidden_note();
+        Stream, Running | Stopped, moderation::add_owner_of_reported_note();
     }
     #[ignore = "needs faketime"]
     a_month_off_keeps_what_is_owed {

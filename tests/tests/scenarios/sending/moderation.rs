@@ -67,6 +67,20 @@ pub async fn hide_and_unhide(cell: &mut Cell) {
     cell.check().await;
 }
 
+pub async fn add_owner_of_hidden_note(cell: &mut Cell) {
+    let hidden = cell.write("hidden", Withheld).await;
+    run(&cell.gateway, &format!("hide {}", hidden.id)).await;
+    run(&cell.gateway, &format!("owner add {}", hidden.pubkey)).await;
+    cell.restart_in_stopped_mode().await;
+    wait_until_visible(&cell.gateway.topic_url("town"), &hidden, true).await;
+    cell.check().await;
+
+    assert_says(&run(&cell.gateway, "upstream show bridge").await, "unhide ID`");
+    cell.command(&format!("unhide {}", hidden.id)).await;
+    cell.expect(&hidden, Sent);
+    cell.check().await;
+}
+
 pub async fn hide_from_clients(cell: &mut Cell) {
     cell.command(&format!("hide {}", cell.event("owed").id)).await;
     cell.check().await;
@@ -168,6 +182,13 @@ pub async fn ban_moderator(cell: &mut Cell) {
     let moderator = Keys::generate();
     let (reported, _) = report_by(cell, &moderator).await;
     cell.command(&format!("ban {}", moderator.public_key())).await;
+    stays_as_shown(cell, &reported, "moderators").await;
+}
+
+pub async fn add_owner_of_reported_note(cell: &mut Cell) {
+    let (reported, _) = report(cell).await;
+    run(&cell.gateway, &format!("owner add {}", reported.pubkey)).await;
+    cell.restart_in_stopped_mode().await;
     stays_as_shown(cell, &reported, "moderators").await;
 }
 

@@ -203,6 +203,19 @@ await check("hide and mute", async () => {
     await press(page, "Go on");
     await sees(page, "Nothing is hidden");
     assert.equal((await cheap()).length, 3);
+
+    // A mute outside the plugin's scope has no effect. The reload removes the earlier toasts.
+    await first.run("plugin", "set", "blocklist", "topics=den");
+    await page.goto(`${first.page}#/topics/global`);
+    await page.reload();
+    await press(note(page, "cheap flights"), "Moderate");
+    await dialog.getByLabel("Mute the author").check();
+    await press(dialog, "Apply");
+    await dialog.getByRole("alert").getByText("does not hide this note").waitFor();
+    assert.equal(await page.getByText("Muted.").count(), 0);
+    assert.equal((await cheap()).length, 3);
+    await first.run("plugin", "config", "blocklist", "authors=[]");
+    await first.run("plugin", "set", "blocklist", "topics=");
 });
 
 await check("report as a moderator", async () => {

@@ -33,7 +33,7 @@ async function open(page, name) {
     await page.getByRole("link", { name }).click();
 }
 
-/** A picture of 600 × 400 with PLACE in its Exif data, which also turn a JPEG by 90 degrees. */
+/** A picture of 600 × 400 with PLACE in its Exif data, which also turn a JPEG or a WebP by 90 degrees. */
 async function photo(type) {
     const plain = Buffer.from(await ada.evaluate((type) => {
         const canvas = Object.assign(document.createElement("canvas"), { width: 600, height: 400 });
@@ -44,7 +44,7 @@ async function photo(type) {
     const u32 = (value) => hex((value >>> 0).toString(16).padStart(8, "0"));
     const join = (...parts) => Buffer.concat(parts.map((part) => Buffer.from(part)));
     // The TIFF header, Orientation, the pointer to the GPS directory, and its GPSAreaInformation.
-    const exif = join(hex(`4d4d002a00000008 0002 0112000300000001000${type === "jpeg" ? 6 : 1}0000 882500040000000100000026 00000000 0001 001c00070000001000000038 00000000`), PLACE);
+    const exif = join(hex(`4d4d002a00000008 0002 0112000300000001000${type === "png" ? 1 : 6}0000 882500040000000100000026 00000000 0001 001c00070000001000000038 00000000`), PLACE);
     const buffer = {
         jpeg: join(hex("ffd8ffe1"), [0, exif.length + 8], "Exif\0\0", exif, plain.subarray(2)),
         png: join(plain.subarray(0, 33), u32(exif.length), "eXIf", exif, u32(crc.crc32(join("eXIf", exif))), plain.subarray(33)),
@@ -92,7 +92,7 @@ await check("pictures without metadata", async () => {
         await open(page, "family");
         const pictures = note(page, "At the lake").locator(".picture");
         await pictures.nth(2).waitFor();
-        assert.deepEqual(await pictures.evaluateAll((all) => Promise.all(all.map((image) => image.decode().then(() => image.naturalWidth)))), [400, 600, 600]);
+        assert.deepEqual(await pictures.evaluateAll((all) => Promise.all(all.map((image) => image.decode().then(() => image.naturalWidth)))), [400, 600, 400]);
     }
     hashes = (await inTopic({ kinds: [9] })).flatMap(({ tags }) => tags.filter(([name]) => name === "x").map(([, hash]) => hash));
     assert.equal(hashes.length, 3);

@@ -4,6 +4,17 @@ import { h } from "./dom.js";
 /** Phones refuse larger canvases. */
 const MAX_PIXELS = 16_000_000;
 const QUALITY = 0.9;
+/** The matrices that make a picture upright, for the orientations 1 to 8 of Exif. */
+const TURNS = [
+	[1, 0, 0, 1],
+	[-1, 0, 0, 1],
+	[-1, 0, 0, -1],
+	[1, 0, 0, -1],
+	[0, 1, 1, 0],
+	[0, 1, -1, 0],
+	[0, -1, -1, 0],
+	[0, -1, 1, 0],
+];
 /** The chunks of a PNG that only describe its pixels, colors and frames. */
 const PNG_CHUNKS = /^(IHDR|PLTE|IDAT|IEND|tRNS|gAMA|cHRM|sRGB|iCCP|cICP|acTL|fcTL|fdAT)$/;
 /** The page asks about all other files, because browsers know the types of only some raw photos and videos. */
@@ -86,6 +97,24 @@ function filterJpeg(view) {
 	return [...parts, view.buffer.slice(at, at + 2)];
 }
 
+/**
+ * Some browsers ignore the orientation of a WebP, and others do not. So it is read here, and hidden from them.
+ * @type {(file: File) => Promise<{ picture: Blob, turn: number }>}
+ */
+async function withoutWebpOrientation(file) {
+	const view = new DataView(await file.arrayBuffer());
+	for (let at = 12; at + 8 <= view.byteLength;) {
+		const size = view.getUint32(at + 4, true);
+		if (text(view, at, 4) === "EXIF") {
+			// Some programs write the prefix that a JPEG has.
+			const turn = orientation(view, at + (text(view, at + 8, 4) === "Exif" ? 14 : 8));
+			return { picture: new Blob([file.slice(0, at), "JUNK", file.slice(at + 4)]), turn };
+		}
+		at += 8 + size + (size % 2);
+	}
+	return { picture: file, turn: 1 };
+}
+
 /** @type {[string, string, Filter][]} By the first bytes. */
 const FILTERS = [
 	["GIF8", "image/gif", filterGif],
@@ -113,13 +142,19 @@ function isCanvasTrue() {
 
 /**
  * Encodes the upright pixels again, so that no metadata of any format remains.
- * @type {(file: File, bitmap: ImageBitmap) => Promise<Attachment | undefined>}
+ * @type {(file: File, bitmap: ImageBitmap, turn: number) => Promise<Attachment | undefined>}
  */
-async function redrawn(file, bitmap) {
+async function redrawn(file, bitmap, turn) {
 	const scale = Math.min(1, Math.sqrt(MAX_PIXELS / (bitmap.width * bitmap.height)));
-	const [width, height] = [bitmap.width, bitmap.height].map((side) => Math.ceil(side * scale));
+	const [across, down] = [bitmap.width, bitmap.height].map((side) => Math.ceil(side * scale));
+	const [a, b, c, d] = TURNS[turn - 1] ?? TURNS[0];
+	const [width, height] = a === 0 ? [down, across] : [across, down];
+
 	const canvas = h("canvas", { width, height });
-	canvas.getContext("2d")?.drawImage(bitmap, 0, 0, width, height);
+	const context = canvas.getContext("2d");
+	context?.setTransform(a, b, c, d, width / 2, height / 2);
+	context?.drawImage(bitmap, -across / 2, -down / 2, across, down);
+
 	const type = /jpeg|hei[cf]/.test(file.type) ? "image/jpeg" : /webp|avif/.test(file.type) ? "image/webp" : "image/png";
 	const blob = await new Promise((resolve) => canvas.toBlob(resolve, type, QUALITY));
 	return blob && { blob, name: file.name, dim: `${width}x${height}` };
@@ -131,7 +166,10 @@ export async function prepare(file) {
 	const start = text(new DataView(await file.slice(0, 512).arrayBuffer()), 0, 512);
 	const unchanged = { blob: file, name };
 	const warning = `Location data cannot be removed from ${name}.`;
-	const bitmap = /^(audio|video)\//.test(type) ? undefined : await createImageBitmap(file).catch(() => {});
+	const upright = { picture: file, turn: 1 };
+	const isWebp = start.startsWith("RIFF") && start.startsWith("WEBP", 8);
+	const { picture, turn } = isWebp ? await withoutWebpOrientation(file).catch(() => upright) : upright;
+	const bitmap = /^(audio|video)\//.test(type) ? undefined : await createImageBitmap(picture).catch(() => {});
 	if (!bitmap) {
 		if (type.startsWith("image/"))
 			return { ...unchanged, warning: `This browser cannot read ${name}, and so cannot remove its location data.` };
@@ -143,7 +181,9 @@ export async function prepare(file) {
 	try {
 		// A canvas would keep only the first frame of a GIF.
 		const usesCanvas = !start.startsWith("GIF8") && isCanvasTrue();
-		return (await (usesCanvas ? redrawn(file, bitmap) : filtered(file, start, bitmap))) ?? { ...unchanged, warning };
+		return (
+			(await (usesCanvas ? redrawn(file, bitmap, turn) : filtered(file, start, bitmap))) ?? { ...unchanged, warning }
+		);
 	} catch {
 		return { ...unchanged, warning };
 	} finally {

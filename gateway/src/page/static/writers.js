@@ -5,7 +5,7 @@ import { number } from "./format.js";
 import { publicKey } from "./keys.js";
 import { person, shortKey } from "./people.js";
 import { afterPreview } from "./preview.js";
-import { button, card, form, keyField, muted, p, spread, toast, withCode } from "./widgets.js";
+import { button, card, form, keyField, messageOf, muted, p, spread, toast, withCode } from "./widgets.js";
 
 /** @type {Strings} By `access.write`. */
 const RULES = {
@@ -20,8 +20,8 @@ const HOW_TO_LIMIT =
 export function writersCard(refresh) {
 	/** @type {(name: "allow" | "unallow", key: string, receipt: string) => Promise<void>} */
 	async function change(name, key, receipt) {
-		await command(name, { key });
-		toast(receipt);
+		const { rights = [] } = await command(name, { key });
+		toast([receipt, ...rights.map((right) => `${messageOf(right)}.`)].join(" "));
 		await refresh();
 	}
 

@@ -67,6 +67,28 @@ async fn a_picture_that_only_a_tag_links_reaches_the_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_cover_that_an_earlier_release_has_overlooked_reaches_the_members() {
+    let (mut admin, keys, cover) = (home(None).await, Keys::generate(), File::picture("a"));
+    assert_eq!(cover.upload(&admin, &keys, &[]).await.status, 200);
+    let link = format!("http://{}/{}.gif", admin.relay, cover.hash);
+    let article = [events::event(&keys, 30_023, "", &[&["image", &link]], events::now())];
+    publish(&admin, &article).await;
+
+    assert!(admin.interrupt().await.success());
+    let as_released = "DELETE FROM file_notes; DELETE FROM file_topics; UPDATE file_uploads SET is_named = 0, claims = 1; \
+                       DELETE FROM state WHERE name = 'file_links'";
+    rusqlite::Connection::open(admin.data_dir().join("gateway.db"))
+        .unwrap()
+        .execute_batch(as_released)
+        .unwrap();
+
+    let admin = admin.restart().await;
+    let member = friend(&admin, "member").await;
+    becomes(&member, &article).await;
+    assert_eq!(synchronized_files(&member).await["present"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn naming_1000_hashes_brings_no_foreign_file_and_blocks_no_other() {
     let (admin, keys) = (home(None).await, Keys::generate());
     let member = friend(&admin, "member").await;

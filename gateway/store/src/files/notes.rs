@@ -14,8 +14,6 @@ use crate::{
     waiting::review_queue,
 };
 
-/// The value of `files` in the table `state` when all notes are indexed.
-const COMPLETE: i64 = i64::MAX;
 /// Notes in one commit, which other writes wait for.
 const BATCH: usize = 200;
 
@@ -138,20 +136,21 @@ fn add(connection: &Connection, changed: &ChangeTracker, note: &Note<'_>) -> rus
     Ok(())
 }
 
-/// Adds the held notes, and those in the log after the saved position.
+/// Adds all private notes, stored and held, once after a repair or an upgrade. Earlier releases have not read the
+/// links in all tags.
 pub(super) async fn complete_index(store: &Store) -> Result<(), StoreError> {
-    let saved = store.select("SELECT value FROM state WHERE name = 'files'", (), |row| row.get(0));
-    let position: i64 = saved.await?.pop().unwrap_or(0);
-    if position == COMPLETE {
+    let saved = store.select("SELECT 1 FROM state WHERE name = 'file_links'", (), |_| Ok(()));
+    if !saved.await?.is_empty() {
         return Ok(());
     }
+
     let sql = "SELECT row, topics.name AS topic, origins.name FROM ( \
-                 SELECT row, topic, origin FROM events WHERE audience IN (1, -1, -2) AND row > ?1 UNION ALL \
+                 SELECT row, topic, origin FROM events WHERE audience IN (1, -1, -2) UNION ALL \
                  SELECT row, joins.topic, joins.origin FROM joins CROSS JOIN events ON row = event \
-                 WHERE audience IN (1, -1, -2) AND seq > ?1 \
+                 WHERE audience IN (1, -1, -2) \
                ) JOIN topics USING (topic) JOIN origins USING (origin)";
     let entries: Vec<(i64, TopicName, String)> =
-        store.select(sql, [position], |row| Ok((row.get(0)?, topic(row)?, row.get(2)?))).await?;
+        store.select(sql, (), |row| Ok((row.get(0)?, topic(row)?, row.get(2)?))).await?;
     for batch in entries.chunks(BATCH) {
         let batch = batch.to_vec();
         let added = store.writes.change(move |connection, changed| {
@@ -169,7 +168,7 @@ pub(super) async fn complete_index(store: &Store) -> Result<(), StoreError> {
         for review in held.query_map([], review_queue::read)?.flatten() {
             add_held(connection, changed, &review)?;
         }
-        connection.execute("REPLACE INTO state (name, value) VALUES ('files', ?1)", [COMPLETE])
+        connection.execute("REPLACE INTO state (name, value) VALUES ('file_links', 1)", [])
     });
     finished.await.map(drop)
 }

@@ -152,7 +152,7 @@ INSERT INTO totals SELECT -account, 0, count(*), sum(cost) FROM events WHERE acc
 INSERT INTO totals SELECT topic, -1, count(*), 0 FROM gone GROUP BY topic;
 
 -- The indexes of tags, search and files are built again. So are lost tombstones, from the stored requests.
-DELETE FROM state WHERE name IN ('tags_complete', 'search', 'files');
+DELETE FROM state WHERE name IN ('tags_complete', 'search', 'file_links');
 DELETE FROM state WHERE name = 'requests'
     AND EXISTS (SELECT 1 FROM repair_damaged WHERE name IN ('deleted_ids', 'deleted_addresses', 'vanished'));
 

@@ -6,10 +6,8 @@ use rusqlite::{params_from_iter, types::Value};
 use super::Aside;
 use crate::Store;
 
-/// The column that only orders a table's rows. The same number names another row in the restored table.
-fn row_number(table: &str) -> &'static str {
-    if table == "list_versions" { "version" } else { "number" }
-}
+/// This column only orders the rows. The same number names another row in the restored table.
+const ROW_NUMBER: &str = "number";
 
 /// All rows of one table. It may have an earlier format, whose missing columns get their defaults.
 pub struct TableRows {
@@ -26,7 +24,7 @@ impl Aside {
         }
         let mut select = self.0.prepare(&format!("SELECT * FROM {table}"))?;
         let mut columns = Vec::from_iter(select.column_names().map(str::to_owned));
-        columns.retain(|column| column != row_number(table));
+        columns.retain(|column| column != ROW_NUMBER);
         let rows =
             select.query_map([], |row| columns.iter().map(|name| row.get(&**name)).collect())?;
         let rows = rows.collect::<Result<_, _>>()?;

@@ -63,7 +63,7 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("joined_topics", Merged(Step::Topics)),
     ("joins", FromBackup),
     ("kept_back", Merged(Step::Sending)),
-    ("list_versions", Merged(Step::Rows)),
+    ("list_versions", Kept(Step::Rows)),
     ("local_users", FromBackup),
     ("memberships", FromBackup),
     ("moderation", Merged(Step::Access)),

@@ -8,23 +8,20 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{
     Event, EventId, PublicKey,
-    kinds::{DELETION, VANISH},
+    kinds::{self, DELETION, VANISH},
 };
 use rusqlite::{Connection, Row};
 
 use super::Aside;
 use crate::{
     Store,
-    events::{audience, discarded, event_rows, versions},
+    events::{audience, discarded, event_rows},
     sending::{
         kept_back::LEFT_OUT,
         owed::{OwedEvents, OwedTo},
         remembered, removed_unsent, streams,
     },
 };
-
-/// NIP-65.
-const RELAY_LIST: u16 = 10_002;
 
 /// A stored event that has yet to leave.
 pub struct UnsentEvent {
@@ -101,7 +98,8 @@ impl Aside {
     /// The events that wait to be shared or delivered, those whose delivery has failed, and the owed ones that clients
     /// have published here. Oldest first.
     ///
-    /// The relay lists of the `owners` count as such, because they say where the outbox sends.
+    /// The current lists of the `owners` count as such. An older one would say where the outbox sends, or look as if
+    /// the list had been wiped.
     pub fn unsent_events(
         &self,
         owners: &BTreeSet<PublicKey>,
@@ -112,12 +110,9 @@ impl Aside {
             self.select(queued, |row| event_rows::row_of(&self.0, &EventId(row.get(0)?)))?,
         );
 
-        for owner in owners {
-            rows.extend(versions::rows(&self.0, owner, RELAY_LIST, "")?);
-        }
-
         // This reads all events, and damage is a common reason for a restore.
-        if let Err(error) = self.add_owed_rows(&mut rows) {
+        if let Err(error) = self.add_owed_rows(&mut rows).and(self.add_list_rows(owners, &mut rows))
+        {
             tracing::warn!("cannot find all unsent events of the previous data: {error}");
         }
 
@@ -134,6 +129,25 @@ impl Aside {
         }
         events.sort_by_key(|unsent| unsent.seq);
         Ok(events)
+    }
+
+    fn add_list_rows(
+        &self,
+        owners: &BTreeSet<PublicKey>,
+        rows: &mut BTreeSet<i64>,
+    ) -> Result<(), StoreError> {
+        let mut select = self.0.prepare(
+            "SELECT row, kind FROM events JOIN authors USING (author) WHERE pubkey = ?1 AND identifier NOT NULL",
+        )?;
+        for owner in owners {
+            for found in select.query_map([owner.0], |row| row.try_into())? {
+                let (row, kind): (i64, u16) = found?;
+                if kinds::is_list_or_profile(kind) {
+                    rows.insert(row);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Examines the events after the end of the backup's log.

@@ -2,6 +2,9 @@
 //!
 //! A stream's cursor has passed such an event, so only its id can bring it back. [`StreamRetry`] says when it
 //! becomes due. `events/discarded/` does the same for peers.
+//!
+//! The refusals of jobs are numbered upwards from 1, and immediate rejections downwards from -1. Each has its own
+//! limit, so that a flood of rejected events displaces none that a job could not decide.
 
 use std::time::Duration;
 
@@ -17,6 +20,7 @@ use crate::{Store, events::event_rows, memory::MemoryIndex};
 
 /// Beyond this, the oldest rows are deleted.
 const MAX_ROWS: i64 = 200_000;
+const MAX_REJECTIONS: i64 = 100_000;
 const FIRST_BACKOFF: Duration = Duration::from_secs(3_600);
 const MAX_BACKOFF: Duration = Duration::from_secs(7 * 86_400);
 /// After about a month, only the plugin's request brings an event back.
@@ -54,11 +58,14 @@ pub(crate) fn record(
     let due_at = pause.map(|pause| (unix_now() + pause.as_secs()).cast_signed());
     connection
         .prepare_cached(
-            "REPLACE INTO upstream_retries (origin, id, plugin, pubkey, created_at, tries, due_at) \
-             SELECT origin, id, ?2, pubkey, json ->> 'created_at', ?3, ?4 FROM review_queue WHERE id = ?1",
+            "REPLACE INTO upstream_retries (number, origin, id, plugin, pubkey, created_at, tries, due_at) \
+             SELECT (SELECT max(0, coalesce(max(number), 0)) + 1 FROM upstream_retries), \
+             origin, id, ?2, pubkey, json ->> 'created_at', ?3, ?4 FROM review_queue WHERE id = ?1",
         )?
         .execute(params![id.0, plugin, tries, due_at])?;
-    delete_oldest(connection)
+
+    let sql = "DELETE FROM upstream_retries WHERE number BETWEEN 1 AND (SELECT max(number) FROM upstream_retries) - ?1";
+    connection.prepare_cached(sql)?.execute([MAX_ROWS])
 }
 
 /// Records an event that only the plugin's request brings back. One that is recorded already keeps its tries.
@@ -70,19 +77,14 @@ pub(crate) fn record_rejection(
 ) -> rusqlite::Result<usize> {
     connection
         .prepare_cached(
-            "INSERT INTO upstream_retries (origin, id, plugin, pubkey, created_at, tries) \
-             VALUES (?1, ?2, ?3, ?4, ?5, 0) ON CONFLICT DO UPDATE SET plugin = ?3",
+            "INSERT INTO upstream_retries (number, origin, id, plugin, pubkey, created_at, tries) \
+             VALUES ((SELECT min(0, coalesce(min(number), 0)) - 1 FROM upstream_retries), ?1, ?2, ?3, ?4, ?5, 0) \
+             ON CONFLICT DO UPDATE SET plugin = ?3",
         )?
         .execute(params![origin, id.0, plugin, author.0, created_at.cast_signed()])?;
-    delete_oldest(connection)
-}
 
-fn delete_oldest(connection: &Connection) -> rusqlite::Result<usize> {
-    connection
-        .prepare_cached(
-            "DELETE FROM upstream_retries WHERE number <= (SELECT max(number) FROM upstream_retries) - ?1",
-        )?
-        .execute([MAX_ROWS])
+    let sql = "DELETE FROM upstream_retries WHERE number BETWEEN (SELECT min(number) FROM upstream_retries) + ?1 AND -1";
+    connection.prepare_cached(sql)?.execute([MAX_REJECTIONS])
 }
 
 /// Makes all refusals of a plugin due after the Unix time `from`, because a list that it uses has changed. That may

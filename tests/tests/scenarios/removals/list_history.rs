@@ -37,8 +37,11 @@ async fn list_versions_from_after_the_backup_outlive_a_restore() {
         restore_in_place(&mut gateway, &file).await;
     }
     let gateway = gateway.restart().await;
-    // As the import of the previous data does.
-    publish(&gateway, &wiped).await;
+    assert_eq!(
+        json_of(&gateway, "lists").await["lists"][0]["entries"],
+        1,
+        "the current version is kept"
+    );
     assert_eq!(sizes(&gateway).await, [60, 20, 10]);
     let restored = gateway.command(&["lists", "restore", "follows"]).await.json();
     assert_eq!(restored["tags"], events::value(&full)["tags"]);

@@ -168,6 +168,20 @@ async fn a_new_used_list_makes_a_streams_rejected_events_due_in_two_minutes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rejections_displace_only_older_rejections() {
+    let bench = Bench::with(&[]).await;
+    let rows = "INSERT INTO upstream_retries VALUES (1, 'a', x'01', 'job', x'', 0, 0, 5), \
+                (-1, 'a', x'02', 'oldest', x'', 0, 0, NULL), (-100000, 'a', x'03', 'recent', x'', 0, 0, NULL)";
+    bench.store.change(move |connection| connection.execute(rows, [])).await.unwrap();
+
+    bench.reject_from_stream(&Author::new(1).verified(1, 1, &[], ""), "new").await;
+    let sql = "SELECT group_concat(plugin, ' ' ORDER BY number) FROM upstream_retries";
+    let left: String = bench.sql().query_one(sql, [], |row| row.get(0)).unwrap();
+    assert_eq!(left, "new recent job");
+    bench.store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_backoff_after_a_new_list_doubles_from_an_hour_to_a_week() {
     let bench = Bench::with(&[]).await;
     bench.use_mute_lists();

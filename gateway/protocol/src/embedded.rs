@@ -71,4 +71,25 @@ mod tests {
             assert_eq!(originals(&event), expected, "{}", event.json());
         }
     }
+
+    #[test]
+    fn a_protected_event_is_found_in_each_kind_of_repost() {
+        let author = Author::new(1);
+        let (protected, plain) = (author.sign(1, 1, &[&["-"]], ""), author.sign(1, 1, &[], ""));
+        let repost = author.sign(2, 6, &[], protected.json());
+
+        for (kind, inner, expected) in [
+            (6, &protected, true),
+            (4_550, &protected, true),
+            (16, &repost, true),
+            (16, &plain, false),
+            (1, &protected, false),
+        ] {
+            assert_eq!(
+                author.sign(3, kind, &[], inner.json()).embeds_protected(),
+                expected,
+                "{kind}"
+            );
+        }
+    }
 }

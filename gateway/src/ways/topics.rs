@@ -27,6 +27,9 @@ const UNCONFIRMED: &str =
 pub struct TopicReach {
     pub name: TopicName,
     pub private: bool,
+    /// It is a private topic that this gateway has left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left: bool,
     pub neighbors: usize,
     /// Neighbors that have the event, and those that did not answer.
     pub received: usize,
@@ -56,6 +59,7 @@ impl Topics<'_> {
         let mut reach = TopicReach {
             name: name.clone(),
             private: routing.private.contains(name),
+            left: routing.private.contains(name) && !routing.private.is_joined(name),
             neighbors: 0,
             received: 0,
             unknown: 0,

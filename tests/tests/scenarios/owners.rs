@@ -219,26 +219,24 @@ async fn an_overwritten_follow_list_is_reported_and_restored() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_loss_is_reported_whatever_the_list_gains() {
-    let gateway = builder("gateway").start().await;
-    let mut client = RawClient::connect(&gateway.url()).await;
-
     for (later, warning) in [
         (0..2, Some("follows shrank from 40 to 2 entries")),
         (100..140, Some("follows had 40 of its 40 entries replaced")),
         (20..200, Some("follows had 20 of its 40 entries replaced")),
         (10..50, None),
     ] {
-        let owner = Keys::generate();
-        let key = npub(&owner);
-        gateway.command(&["owner", "add", &key]).await.assert_success();
+        let (gateway, owner) = (builder("gateway").start().await, Keys::generate());
+        gateway.command(&["owner", "add", &npub(&owner)]).await.assert_success();
+        let mut client = RawClient::connect(&gateway.url()).await;
         client.publish_accepted(&follows(&owner, 0..40, 0, now() - 60)).await;
         client.publish_accepted(&follows(&owner, later, 0, now() - 30)).await;
 
-        let shown = gateway.command(&["lists", "--owner", &key]).await.stdout;
-        assert!(warning.map_or(!shown.contains("restore"), |text| shown.contains(text)), "{shown}");
+        for command in ["status", "lists"] {
+            let shown = gateway.command(&[command]).await.stdout;
+            assert_eq!(shown.contains("lists restore"), warning.is_some(), "{shown}");
+            assert!(shown.contains(warning.unwrap_or_default()), "{shown}");
+        }
     }
-    let status = gateway.command(&["status"]).await.stdout;
-    assert!(status.contains("follows had 40 of its 40 entries replaced"), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -43,6 +43,29 @@ async fn queue(gateway: &Gateway) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_admin_of_the_relay_learns_of_no_held_private_event() {
+    let (keys, admin) = (Keys::generate(), Keys::generate());
+    let admins = format!("[{:?}]", admin.public_key().to_hex());
+    let gateway = with_plugin("").set("relay", "admins", &admins).start().await;
+    gateway.command(&["topic", "create", "den", "--private"]).await.assert_success();
+
+    let mut held = Vec::new();
+    for (url, kind) in
+        [(gateway.topic_url("town"), 1), (gateway.topic_url("den"), 9), (gateway.url(), 31_234)]
+    {
+        let event = events::event(&keys, kind, "hold a", &[], events::now());
+        held.push(hold(&mut RawClient::connect(&url).await, &event).await);
+    }
+
+    assert_eq!(queue(&gateway).await, held);
+    let listed = call(&gateway, &admin, "listeventsneedingmoderation", json!([])).await;
+    assert_eq!(listed, json!([{"id": held[0], "reason": "ask: a"}]));
+
+    let preview = gateway.command(&["ban", &admin.public_key().to_hex(), "--dry-run"]).await;
+    preview.assert_fails(1, &["relay.admins"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn held_events_wait_for_the_operator() {
     let (keys, admin) = (Keys::generate(), Keys::generate());
     let admins = format!("[{:?}]", admin.public_key().to_hex());

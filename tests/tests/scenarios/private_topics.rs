@@ -212,6 +212,11 @@ async fn a_private_topic_is_joined_by_invite_and_brings_its_history() {
     assert!(b.command(&["topic", "create", "den", "--private"]).await.stderr.contains("another"));
     let mut page = RawClient::connect_from_page(&b.url(), "https://evil.example").await;
     assert!(page.stored_ids(&[json!({"kinds": [1]})]).await.is_empty());
+    let place = b.command(&["where", &all[0].id.to_hex()]).await.stdout;
+    assert!(
+        place.contains("den: left, so it is not sent") && !place.contains("replicas"),
+        "{place}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

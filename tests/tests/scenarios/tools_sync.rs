@@ -221,6 +221,11 @@ async fn sync_authenticates_only_on_request() {
     let [first, second] = &counts.authenticated[..] else { panic!("{counts:?}") };
     assert_eq!(first, second, "the gateway has one key");
     assert_eq!(relay.ids(), events::ids(&all));
+
+    assert_eq!(running["unauthenticated"], false);
+    let never_asks = ScriptedRelay::with_events(Script::default(), &all).await;
+    let text = gateway.command(&["sync", &never_asks.url(), "--auth"]).await.stdout;
+    assert!(text.contains("has not let the gateway authenticate"), "{text}");
 }
 
 /// The relay must not even learn the ids of events in a private topic.

@@ -173,14 +173,14 @@ impl Event {
         self.tags.iter().any(|tag| tag.first().is_some_and(|t| t == "-"))
     }
 
-    /// Whether it is a repost (kinds 6 and 16, NIP-18) with a protected event in its content. NIP-70
+    /// Whether it is a repost or an approval with a protected event inside it, also through another repost. NIP-70
     /// requires relays to refuse these like the event itself.
     pub fn embeds_protected(&self) -> bool {
-        // Parsed as a generic value, where the last of two equal keys counts, as it does for clients.
-        let protects = |tag: &serde_json::Value| tag[0] == "-";
-        matches!(self.kind, 6 | 16)
-            && serde_json::from_str::<serde_json::Value>(&self.content)
-                .is_ok_and(|event| event["tags"].as_array().is_some_and(|t| t.iter().any(protects)))
+        let is_protected = |inner: serde_json::Value| {
+            inner["tags"].as_array().is_some_and(|tags| tags.iter().any(|tag| tag[0] == "-"))
+        };
+        crate::embedded::REPOST_KINDS.contains(&self.kind)
+            && crate::embedded::events(self).any(is_protected)
     }
 
     /// Whether it asks all relays to delete its author's events (NIP-62).

@@ -97,8 +97,12 @@ impl AdminRequest<'_> {
                     .pending(None)
                     .await
                     .map_err(|error| error.to_string())?;
+
+                // An admin of the relay need not be a member of any private topic.
                 Ok(pending
                     .iter()
+                    .filter(|held| !held.placement.audience.is_private())
+                    .filter(|held| !held.placement.audience.is_hidden_from_pages(held.event.kind))
                     .map(|held| json!({ "id": held.event.id.to_string(), "reason": held.reason }))
                     .collect())
             }

@@ -67,8 +67,8 @@ impl Command for Where {
 }
 
 fn destinations(event: &EventLocation) -> Vec<String> {
-    // The only topic that a local event can be in is that of replicas.
-    let is_copied = event.topics.iter().any(|topic| topic.private);
+    // Besides topics that were left, the only one that a local event can be in is that of replicas.
+    let is_copied = event.topics.iter().any(|topic| topic.private && !topic.left);
     let place = if is_copied { "this gateway and its replicas" } else { "this gateway" };
     let local = event.local.as_ref().map(|why| format!("only on {place}: {}", why.text));
     let topics =
@@ -94,6 +94,7 @@ fn reach(topic: &TopicReach) -> String {
     let TopicReach { name, private, neighbors, received, unknown, files_lacking, paused, .. } =
         topic;
     let mut state = match (paused, neighbors, unknown) {
+        _ if topic.left => "left, so it is not sent".to_owned(),
         (Some(why), _, _) if *received == 0 => why.clone(),
         (_, 0, _) if !topic.mail.is_empty() => "no neighbors now".to_owned(),
         (_, 0, _) => "no neighbors now; they get it when they connect".to_owned(),

@@ -14,7 +14,7 @@ use crate::{
     },
     pipeline::{
         PendingReview, ReviewQueue, Role,
-        rights::{Right, RightsChange},
+        rights::{self, Right, RightsChange},
     },
     protocol::{EventId, Filter, PublicKey},
     relay::RuleTarget,
@@ -34,7 +34,13 @@ impl Irreversible for Ban {
             RuleTarget::Key(key) if counter.owners.contains(&key) => Err(CommandError::refused(
                 format!("{} is an owner, and cannot be banned", key.npub()),
             )),
-            RuleTarget::Key(key) => Ok(ban_of_key(counter, key).await?.on_replicas(counter)),
+            RuleTarget::Key(key) => {
+                counter
+                    .core()?
+                    .rights
+                    .check(RightsChange::Ban(rights::Ban::Key(key), String::new()))?;
+                Ok(ban_of_key(counter, key).await?.on_replicas(counter))
+            }
             RuleTarget::Event(id) => Ok(ban_of_event(counter, id).await?.on_replicas(counter)),
             RuleTarget::Address(_) | RuleTarget::Peer(_) => Ok(Preview::default()),
         }

@@ -196,6 +196,10 @@ impl Command for RelaySync {
                 text += &format!("the relay keeps another version of {events}\n");
             }
         }
+        if counts.unauthenticated {
+            text +=
+                "the relay has not let the gateway authenticate, so it may have left out events\n";
+        }
         text
     }
 

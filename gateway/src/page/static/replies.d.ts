@@ -453,6 +453,7 @@ declare namespace Reply {
 		identifier: string;
 		kind: number;
 		name: string;
+		replaced_entries: number | null;
 		shrunk_at: number | null;
 		shrunk_from: ListVersion | null;
 		versions: Array<ListVersion>;
@@ -1017,6 +1018,8 @@ declare namespace Reply {
 		refused: number;
 		sent: number;
 		stayed: number;
+		superseded: number;
+		unauthenticated: boolean;
 		undecided: number;
 		undecided_there: number;
 		withheld: number;
@@ -1088,6 +1091,7 @@ declare namespace Reply {
 	type TopicPhase = "starting" | "discovering" | "alone" | "disconnected" | "joined" | "syncing" | "rotating" | "failed";
 	type TopicReach = {
 		files_lacking: number;
+		left?: boolean;
 		mail?: Array<MailReach>;
 		name: TopicName;
 		neighbors: number;

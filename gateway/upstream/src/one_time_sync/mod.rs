@@ -115,6 +115,8 @@ pub struct SyncCounts {
     /// Events that are never shared, like protected and expired ones, or that a plugin withheld.
     pub stayed: u64,
     pub left_out: LeftOut,
+    /// The gateway was to authenticate (NIP-42), but the relay has not asked for that, or not accepted it.
+    pub unauthenticated: bool,
 }
 
 /// The matching events that are not offered to the relay, by cause. It may have some of them.
@@ -306,6 +308,7 @@ async fn connect_and_sync(
             published?;
         }
     }
+    counts.change().unauthenticated = parts.options.auth.is_some() && !client.is_authenticated();
     if wanted.down && refused_values > 0 {
         let values = pluralize(refused_values as u64, "value", "values");
         return Err(RelaySyncError::Incomplete(format!("it refuses {values} of the filter")));

@@ -170,9 +170,11 @@ impl SyncRun<'_> {
         let (cause, text) = loop {
             match client.send(&offer.outgoing, self.look_up(offer.outgoing.event.id)).await {
                 SendResult::Superseded => self.counts.change().superseded += 1,
-                // The relay was seen to lack this version, so its "duplicate" is another one.
+                // The relay was seen to lack this version, so its "duplicate" is another one, unless an answer was lost.
                 SendResult::Accepted { is_new: false }
-                    if offer.outgoing.event.identifier().is_some() =>
+                    if offer.outgoing.event.identifier().is_some()
+                        && offer.losses == 0
+                        && offer.refusals == 0 =>
                 {
                     self.counts.change().superseded += 1;
                 }

@@ -80,7 +80,9 @@ impl Outbox {
         let mut next = Duration::MAX;
         for event in std::mem::take(&mut delivery.pending) {
             match send(&connection, &event).await {
-                SendResult::Accepted { .. } => delivery.accepted.push(event),
+                SendResult::Accepted { .. } | SendResult::Superseded => {
+                    delivery.accepted.push(event)
+                }
                 SendResult::Refused { text, .. } => {
                     delivery.problem = Some(text);
                     delivery.refused.push(event);

@@ -145,7 +145,11 @@ async fn sync_respects_relay_limits() {
     let replaced = OnEvent::Refuse("replaced: have newer event".to_owned());
     let relay = Relay::new(Script::on_event(replaced), &[]);
     let counts = sync(&gateway, up(&relay, None)).await;
-    assert_eq!([&counts["sent"], &counts["not_taken"]], [120, 0], "{counts}");
+    assert_eq!(
+        [&counts["sent"], &counts["superseded"], &counts["not_taken"]],
+        [0, 120, 0],
+        "{counts}"
+    );
 
     // The relay has many expired events before the valid ones, which must not end the sync.
     let (keys, expiration) = (Keys::generate(), (now - 1_000).to_string());

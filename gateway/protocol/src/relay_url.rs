@@ -44,7 +44,16 @@ pub fn is_onion(host: &str) -> bool {
 
 /// The URLs of this relay.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct OwnUrls(Vec<(String, u16)>);
+pub struct OwnUrls(Vec<Place>);
+
+/// Where a websocket URL leads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Place {
+    host: String,
+    port: u16,
+    /// Without a slash at its end.
+    path: String,
+}
 
 impl OwnUrls {
     /// Ignores texts that are not websocket URLs.
@@ -66,12 +75,25 @@ impl OwnUrls {
 
     /// Whether the URL has the host and port of this relay. NIP-42 requires no more than that.
     pub fn contains(&self, url: &str) -> bool {
-        place(url).is_some_and(|place| self.0.contains(&place))
+        place(url).is_some_and(|place| self.at_host_of(&place).next().is_some())
     }
 
     /// The same for clients on other machines, for which a loopback URL means their own machine.
     pub fn contains_from_elsewhere(&self, url: &str) -> bool {
-        place(url).is_some_and(|place| !is_loopback(&place.0) && self.0.contains(&place))
+        place(url).is_some_and(|place| !is_loopback(&place.host)) && self.contains(url)
+    }
+
+    /// Whether the URL names the whole relay, and not one of its topics, or another relay at its host. If the relay's
+    /// own URL has no path, a proxy may still serve it under one.
+    pub fn names_whole_relay(&self, url: &str) -> bool {
+        let Some(named) = place(url) else { return false };
+        let is_topic = named.path.contains("/topic/");
+        self.at_host_of(&named)
+            .any(|own| own.path == named.path || own.path.is_empty() && !is_topic)
+    }
+
+    fn at_host_of<'a>(&'a self, other: &'a Place) -> impl Iterator<Item = &'a Place> {
+        self.0.iter().filter(|own| own.host == other.host && own.port == other.port)
     }
 
     /// Whether this `Host` header names the relay, or is an IP address. Any other name could be a web
@@ -82,7 +104,7 @@ impl OwnUrls {
         let is_plain = is_plain && url.path() == "/" && url.query().or(url.fragment()).is_none();
         let is_own = |host: &str| {
             let host = host.trim_end_matches('.');
-            is_loopback(host) || self.0.iter().any(|(own, _)| own == host)
+            is_loopback(host) || self.0.iter().any(|own| own.host == host)
         };
         is_plain
             && match url.host() {
@@ -98,8 +120,7 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Host and port of a websocket URL.
-fn place(url: &str) -> Option<(String, u16)> {
+fn place(url: &str) -> Option<Place> {
     let url = Url::parse(url.trim()).ok()?;
     let default = match url.scheme() {
         "ws" => 80,
@@ -107,7 +128,8 @@ fn place(url: &str) -> Option<(String, u16)> {
         _ => return None,
     };
     let host = url.host_str()?.trim_end_matches('.').to_ascii_lowercase();
-    Some((host, url.port().unwrap_or(default)))
+    let path = url.path().trim_end_matches('/').to_owned();
+    Some(Place { host, port: url.port().unwrap_or(default), path })
 }
 
 #[cfg(test)]
@@ -145,6 +167,23 @@ mod tests {
             "wss://a.org..",
         ] {
             assert_eq!(normal_url(none), None, "{none}");
+        }
+    }
+
+    #[test]
+    fn a_topic_or_another_path_is_not_the_whole_relay() {
+        let own = OwnUrls::new(["wss://a.org", "wss://b.org/nostr/"]);
+        for (url, expected) in [
+            ("wss://a.org/", true),
+            ("wss://a.org/behind-a-proxy", true),
+            ("wss://a.org/topic/den", false),
+            ("wss://b.org/nostr", true),
+            ("wss://b.org/nostr/topic/den", false),
+            ("wss://b.org/other", false),
+            ("wss://b.org", false),
+            ("wss://c.org", false),
+        ] {
+            assert_eq!(own.names_whole_relay(url), expected, "{url}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! The checks that run on the submitter's task, before an event takes permits: limits, bans, protected events,
 //! requests to vanish, and what may enter a public topic.
 
-use nostr_gateway_protocol::{Event, OwnUrls, Prefix, Reason, TopicName, kinds, limits::Limits};
+use nostr_gateway_protocol::{Event, Prefix, Reason, TopicName, kinds, limits::Limits};
 use nostr_gateway_sys::clock::unix_now;
 
 use super::{Candidate, Ingest, answer::Answer};
@@ -78,8 +78,7 @@ impl Ingest {
             }
             // Exports contain requests to the relay that wrote them. They are stored, but apply only if this
             // gateway has taken over its URL.
-            vanish =
-                event.tag_values("relay").any(|url| self.own_urls.contains_from_elsewhere(url));
+            vanish = event.tag_values("relay").any(|url| self.is_public_url(url));
         }
 
         // A reconciliation may outlive its topic.
@@ -173,10 +172,15 @@ impl Ingest {
         }
     }
 
+    /// Whether the URL names this relay for clients on all machines.
+    fn is_public_url(&self, url: &str) -> bool {
+        self.own_urls.contains_from_elsewhere(url) && self.own_urls.names_whole_relay(url)
+    }
+
     /// Why a request to vanish does not apply here (NIP-62). A request that names this relay applies only
     /// when a client publishes it here or at a replica, because all gateways share the loopback URLs.
     fn vanish_refusal(&self, event: &Event, origin: &Origin) -> Option<Reason> {
-        let names_us = |url| self.own_urls.contains_from_elsewhere(url);
+        let names_us = |url| self.is_public_url(url);
         if event.asks_all_relays_to_vanish()
             || self.is_from_replica(origin) && event.tag_values("relay").any(names_us)
         {
@@ -190,16 +194,19 @@ impl Ingest {
         // Other relays have the same private URLs, so an old request may be a replay.
         let is_fresh = event.created_at.abs_diff(unix_now()) <= MAX_VANISH_AGE_S;
         // From another machine, a loopback URL may mean any gateway.
-        let own = if address.is_loopback() {
-            |own: &OwnUrls, url: &str| own.contains(url)
-        } else {
-            |own: &OwnUrls, url: &str| own.contains_from_elsewhere(url)
+        let is_own = |url| {
+            self.is_public_url(url)
+                || address.is_loopback() && self.own_urls.names_whole_relay(url)
+                || is_fresh && viewer.urls().names_whole_relay(url)
         };
-        if event
-            .tag_values("relay")
-            .any(|url| own(&self.own_urls, url) || is_fresh && viewer.urls().contains(url))
-        {
+        if event.tag_values("relay").any(is_own) {
             return None;
+        }
+
+        if event.tag_values("relay").any(|url| url.contains("/topic/")) {
+            return Some(Reason::restricted(
+                "a request to vanish applies to the whole relay, not to one topic; name the URL without /topic/",
+            ));
         }
         Some(Reason::invalid("the request to vanish does not name this relay (relay.url, NIP-62)"))
     }

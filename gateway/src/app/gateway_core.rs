@@ -2,6 +2,7 @@
 //! The running gateway uses them, and so do commands that work on a data directory directly.
 
 use std::{
+    collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
     path::PathBuf,
     sync::{Arc, Weak},
@@ -91,6 +92,7 @@ impl GatewayCore {
         };
         let store = Store::open(data_dir.path(), &config.storage, setup, metrics.clone()).await?;
         let store = Arc::new(store);
+        reserve_names(config, &store, &private, activity).await?;
 
         let rights =
             RightsWriter::load(private.rights().clone(), store.rights_tables(), store.budgets());
@@ -253,6 +255,36 @@ pub(super) fn private_topics(config: &Config) -> PrivateTopics {
     let replicas = config.private_topic.iter().filter(|topic| topic.replicas);
     PrivateTopics::with_rights(Rights::new(config.access.clone(), rights), names)
         .with_replicas(replicas.map(|topic| topic.name.clone()))
+}
+
+/// Keeps a topic private whose `[[private_topic]]` was removed or renamed, because clients and plugins still name it.
+/// Only an entry in `topics.join` makes it public.
+async fn reserve_names(
+    config: &Config,
+    store: &Store,
+    private: &PrivateTopics,
+    activity: Activity,
+) -> anyhow::Result<()> {
+    let saved = BTreeSet::from_iter(
+        store.reserved_topics().await.context("cannot read the private topics")?,
+    );
+    let mut names =
+        BTreeSet::from_iter(config.private_topic.iter().map(|topic| topic.name.clone()));
+    for name in saved.iter().filter(|name| !config.topics.join.contains(name)) {
+        if names.insert(name.clone()) {
+            tracing::debug!(topic = %name, "its [[private_topic]] is gone, but it stays private");
+            private.insert(name);
+        }
+    }
+
+    // A gateway must start on a full disk, too.
+    if activity == Activity::Full
+        && names != saved
+        && let Err(error) = store.save_reserved_topics(Vec::from_iter(names)).await
+    {
+        tracing::warn!(%error, "cannot save the names of the private topics");
+    }
+    Ok(())
 }
 
 /// The routes for events that clients publish on `/`.

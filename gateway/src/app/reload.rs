@@ -7,7 +7,10 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -41,6 +44,8 @@ const TRIES: usize = 5;
 /// A larger file cannot be a configuration and is not read.
 const MAX_BYTES: u64 = 4 << 20;
 
+const EMPTIED: &str = "the configuration file has become empty; if you want the defaults, run `nostr-gateway config reload`";
+
 /// Reloads the configuration, on command and when the file changes.
 pub struct Reload {
     /// The sources from the start of the gateway, with the same flags and environment variables. Once a file
@@ -52,6 +57,8 @@ pub struct Reload {
     in_effect: watch::Sender<Arc<Config>>,
     /// Those of the last valid file, which a restart would use.
     next_secrets: Mutex<SecretsConfig>,
+    /// The file of the configuration in effect had settings or comments.
+    had_text: AtomicBool,
     /// The effects of the last valid file, which are in the log.
     logged_effects: Mutex<Vec<String>>,
     parts: Reloading,
@@ -109,6 +116,10 @@ impl Content {
         // Not a live database: the configuration.
         is_readable.then(|| std::fs::read(path).ok()).flatten().map_or(Self::Nothing, Self::Text)
     }
+
+    fn is_blank(&self) -> bool {
+        matches!(self, Self::Text(text) if text.trim_ascii().is_empty())
+    }
 }
 
 /// Detects when the file has new content that is no longer being written.
@@ -159,6 +170,7 @@ impl Reload {
 
         let reload = Arc::new(Self {
             next_secrets,
+            had_text: AtomicBool::new(false),
             logged_effects: Mutex::default(),
             sources,
             in_effect: watch::Sender::new(Arc::new(running.clone())),
@@ -227,6 +239,9 @@ impl Reload {
         let needs_restart = needing_restart(&running, &loaded.config);
         if let Some(file) = &loaded.file {
             self.sources().require_file(file.clone());
+            let file = file.clone();
+            let is_blank = tasks::blocking(move || Content::of(&file).is_blank()).await;
+            self.had_text.store(matches!(is_blank, Ok(false)), Ordering::Relaxed);
         }
         self.record_success(&applied, &needs_restart);
         let started = loaded.config.upstream.iter().filter(|stream| {
@@ -259,16 +274,27 @@ impl Reload {
         let Some(path) = self.sources().path() else { return };
         // Dropping the sender ends the polling.
         let (_running, stop) = crossbeam_channel::bounded(0);
-        let mut watched: Option<Watched> = None;
+        let first = tasks::blocking({
+            let path = path.clone();
+            move || Content::of(&path)
+        });
+        let Ok(first) = first.await else { return };
+        self.had_text.store(first != Content::Nothing && !first.is_blank(), Ordering::Relaxed);
+
+        let mut watched = Watched::new(first);
         loop {
             let (path, stop) = (path.clone(), stop.clone());
             // One thread sleeps and reads. A timer of the runtime would wake three for each read.
-            let changed = tasks::blocking(move || {
-                let watched = watched.unwrap_or_else(|| Watched::new(Content::of(&path)));
-                watched.wait_until_due(&path, &stop)
-            });
+            let changed = tasks::blocking(move || watched.wait_until_due(&path, &stop));
             let Some(Ok(Some(changed))) = token.run_until_cancelled(changed).await else { return };
-            watched = Some(changed);
+            watched = changed;
+
+            // A program that failed to write the file leaves it empty, and the defaults would publish what its routes
+            // have kept private.
+            if watched.before.is_blank() && self.had_text.load(Ordering::Relaxed) {
+                self.record_failure(vec![EMPTIED.to_owned()]);
+                continue;
+            }
             // Errors are logged and shown in the status.
             let _ = self.reload().await;
         }

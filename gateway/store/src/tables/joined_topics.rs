@@ -9,6 +9,7 @@ use nostr_gateway_pipeline::{
 use nostr_gateway_protocol::TopicName;
 
 use super::{SmallTables, number, read_failed, refetch, unconfirmed_events};
+use crate::Store;
 use crate::{database::open, query};
 
 /// Name, how and when it was joined, whether it is private.
@@ -50,6 +51,27 @@ pub fn private_topic_names(data_dir: &Path) -> Result<Vec<TopicName>, StoreError
     let mut select = connection.prepare("SELECT name FROM private_topics")?;
     let names: Vec<String> = select.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
     Ok(names.iter().flat_map(|name| TopicName::new(name)).collect())
+}
+
+impl Store {
+    /// The names that a `[[private_topic]]` has had. They are in the table `state`.
+    pub async fn reserved_topics(&self) -> Result<Vec<TopicName>, StoreError> {
+        let sql =
+            "SELECT substr(name, length('reserved/') + 1) FROM state WHERE name GLOB 'reserved/*'";
+        let names: Vec<String> = self.select(sql, (), |row| row.get(0)).await?;
+        Ok(names.iter().flat_map(|name| TopicName::new(name)).collect())
+    }
+
+    /// Replaces [`Self::reserved_topics`].
+    pub async fn save_reserved_topics(&self, names: Vec<TopicName>) -> Result<(), StoreError> {
+        let saved = self.change(move |connection| {
+            connection.execute("DELETE FROM state WHERE name GLOB 'reserved/*'", [])?;
+            let mut insert =
+                connection.prepare("INSERT INTO state VALUES ('reserved/' || ?1, 1)")?;
+            names.iter().map(|name| insert.execute([name.as_str()])).sum()
+        });
+        saved.await.map(drop)
+    }
 }
 
 /// The tables `joined_topics` and `private_topics` of `gateway.db`.

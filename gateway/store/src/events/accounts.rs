@@ -115,12 +115,13 @@ impl Store {
         self.query(|connection| Ok(all(connection)?)).await
     }
 
-    /// See [`nostr_gateway_pipeline::EventWriter::keep`].
-    pub(crate) fn keep_event(&self, id: &EventId) -> Result<(), StoreError> {
-        let sql = "SELECT row FROM events WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND account IS NOT NULL";
+    /// See [`nostr_gateway_pipeline::EventWriter::keep`]. The event's origin must match the GLOB pattern.
+    pub(crate) fn keep_event(&self, id: &EventId, origins: &str) -> Result<(), StoreError> {
+        let sql = "SELECT row FROM events WHERE substr(id, 1, 8) = ?1 AND id = ?2 AND account IS NOT NULL \
+                   AND (SELECT name FROM origins WHERE origins.origin = events.origin) GLOB ?3";
         let row: Option<i64> = self.readers.with_own_connection(|connection| {
             let mut select = connection.prepare_cached(sql)?;
-            Ok(select.query_row(params![&id.0[..8], id.0], |row| row.get(0)).optional()?)
+            Ok(select.query_row(params![&id.0[..8], id.0, origins], |row| row.get(0)).optional()?)
         })?;
         let Some(row) = row else { return Ok(()) };
         let keep = move |connection: &Connection, changed: &ChangeTracker| {

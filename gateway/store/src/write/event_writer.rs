@@ -70,7 +70,11 @@ impl EventWriter for Store {
     }
 
     fn keep(&self, id: &EventId) -> Result<(), StoreError> {
-        self.keep_event(id)
+        self.keep_event(id, "*")
+    }
+
+    fn keep_if_streamed(&self, id: &EventId) -> Result<(), StoreError> {
+        self.keep_event(id, "upstream/*")
     }
 
     fn related(&self, event: &Event, origin: &Origin) -> Result<Related, StoreError> {

@@ -133,7 +133,10 @@ fn stored_presence(
     let ends_budget = account.is_none() && !way.keeps_account && !way.target.is_resubmitted();
     // The signature is not checked yet, so the author may be forged unless the id is right.
     if is_stored && ends_budget && compute_id(event) == event.id {
-        writer.keep(&event.id)?;
+        match way.origin {
+            Origin::Upstream { .. } => writer.keep_if_streamed(&event.id)?,
+            _ => writer.keep(&event.id)?,
+        }
     }
     let is_too_old = match presence {
         Presence::PastRetention => true,

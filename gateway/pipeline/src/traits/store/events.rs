@@ -229,6 +229,13 @@ pub trait EventWriter: Send + Sync + 'static {
         false
     }
 
+    /// Like [`Self::keep`], but only for an event that a stream has brought. A relay also returns what the gateway has sent
+    /// it, and a stranger's event must not rise in class by that.
+    fn keep_if_streamed(&self, id: &EventId) -> Result<(), StoreError> {
+        let _ = id;
+        Ok(())
+    }
+
     /// Takes a stored event out of the budgets, because a copy has arrived that no budget applies to.
     fn keep(&self, id: &EventId) -> Result<(), StoreError> {
         let _ = id;

@@ -51,6 +51,8 @@ pub struct Neighbor {
     pub is_caught_up: bool,
     /// The events that reconciliations are fetching from it.
     pub missing: usize,
+    /// The last reconciliation could not store all that the neighbor has, for example on a full disk.
+    pub has_lost: bool,
     /// The size and the end of the last large fetch.
     last_fetch: Option<(usize, Instant)>,
 }
@@ -66,7 +68,12 @@ impl Neighbor {
     /// What later reconciliations fetch is the lag of ordinary load, and does not count.
     fn missing_at(&self, now: Instant) -> usize {
         let recent = self.last_fetch.filter(|(_, at)| now < *at + NEXT_RANGE_TIME);
-        if self.is_caught_up { 0 } else { self.missing.max(recent.map_or(0, |(events, _)| events)) }
+        let fetching = if self.is_caught_up {
+            0
+        } else {
+            self.missing.max(recent.map_or(0, |(events, _)| events))
+        };
+        fetching.max(self.has_lost.into())
     }
 }
 
@@ -276,5 +283,14 @@ mod tests {
         let neighbor = progress.neighbors.get_mut(&peer).unwrap();
         (neighbor.is_caught_up, neighbor.missing) = (true, 50_000);
         assert!(!progress.is_catching_up(me, now));
+    }
+
+    #[test]
+    fn a_replica_that_could_not_store_events_is_behind() {
+        let ([me, peer], now) = (ids(), Instant::now());
+        let mut progress = running(peer, now);
+        let neighbor = progress.neighbors.get_mut(&peer).unwrap();
+        (neighbor.is_caught_up, neighbor.has_lost) = (true, true);
+        assert!(progress.is_catching_up(me, now));
     }
 }

@@ -210,6 +210,12 @@ impl TopicSync {
                 replicas.record_reconciled(peer, deep);
             }
         }
+        if let Some(replicas) = &self.topic_sync.replicas
+            && matches!(ended, SessionOutcome::Done { lost: true, .. })
+            && !matches!(initiated, Err(SyncError::PeerOverBudget))
+        {
+            replicas.record_loss(peer);
+        }
         plans.ended(&peer, ended, now, &mut rand::rng());
         let supports_sync = match &initiated {
             Ok(_) | Err(SyncError::NotNow | SyncError::NotTaken | SyncError::PeerOverBudget) => {

@@ -142,8 +142,11 @@ impl SyncContext {
                 if is_neighbor {
                     self.confirm(&topic_sync, offered, deep);
                 }
-                if let Some(replicas) = topic_sync.replicas.as_ref().filter(|_| pulled.lost == 0) {
-                    replicas.record_reconciled(peer, deep);
+                if let Some(replicas) = &topic_sync.replicas {
+                    match pulled.lost {
+                        0 => replicas.record_reconciled(peer, deep),
+                        _ => replicas.record_loss(peer),
+                    }
                 }
                 let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, deep));
                 Ok(())

@@ -30,6 +30,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The name of a daily backup, with a zero for each digit of the date.
 const NAME_PATTERN: &str = "daily-0000-00-00.backup";
+/// In a linked folder, it has the endpoint id of the gateway that writes there.
+const OWNER_FILE: &str = "daily.owner";
 const ENDING: &str = ".backup";
 const INCOMPLETE_ENDING: &str = ".incomplete.backup";
 
@@ -95,6 +97,8 @@ impl DailyBackups {
 /// Returns whether a backup was due.
 async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> {
     let folder = create_folder(&gateway.data_dir).await?;
+    claim(&folder, &gateway.running()?.gossip.endpoint_id().to_string()).await?;
+
     let name = name_at(unix_now());
     let file = folder.join(&name);
     if tokio::fs::try_exists(&file).await? {
@@ -122,6 +126,25 @@ async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> 
     Ok(true)
 }
 
+/// Two gateways that link to one folder would take each other's backups for their own, and delete them.
+async fn claim(folder: &Path, endpoint: &str) -> Result<(), Fault> {
+    if !tokio::fs::symlink_metadata(folder).await?.is_symlink() {
+        return Ok(());
+    }
+
+    let file = folder.join(OWNER_FILE);
+    match tokio::fs::read_to_string(&file).await {
+        Ok(owner) if owner.trim() == endpoint => Ok(()),
+        Ok(owner) if !owner.trim().is_empty() => Err(CommandError::failed(format!(
+            "another gateway has its daily backups in the linked folder; use another one, or delete {}",
+            file.display()
+        ))
+        .into()),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(tokio::fs::write(&file, endpoint).await?),
+    }
+}
+
 async fn write(gateway: &Arc<Gateway>, backup: Backup) -> Result<Written, CommandError> {
     let done =
         Box::new(backup).execute(gateway.clone(), Actor::Schedule).await.finish(drop).await?;
@@ -131,6 +154,11 @@ async fn write(gateway: &Arc<Gateway>, backup: Backup) -> Result<Written, Comman
 fn flaw_of(written: &Written) -> Option<String> {
     if let Some(fault) = &written.secrets_fault {
         return Some(format!("its secrets cannot be opened: {fault}"));
+    }
+    if written.lost_files > 0 {
+        return Some(
+            "files of this gateway's users are gone from the disk; `doctor` counts them".to_owned(),
+        );
     }
     written.damaged_files.first().map(|name| format!("files/{name} is damaged"))
 }

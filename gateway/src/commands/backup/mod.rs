@@ -161,7 +161,8 @@ impl Command for Backup {
 
             // The name is chosen first, so that no crash leaves an incomplete backup under that of a good one.
             let secrets_fault = secrets_fault.filter(|_| !added.has_exported_secrets);
-            let is_complete = secrets_fault.is_none() && draft.copied.damaged_files.is_empty();
+            let is_complete =
+                secrets_fault.is_none() && draft.copied.damaged_files.is_empty() && lost_files == 0;
             let (copied, file) = match if_incomplete {
                 Some(other) if !is_complete => (draft.replace(&other)?, other),
                 _ => (draft.publish(&file)?, file),

@@ -35,6 +35,7 @@ impl Deliveries {
         let (store, event) = (&self.setup.store, &stored.event);
         if !store.owners().contains(&event.pubkey)
             || barred(stored).is_some()
+            || self.is_kept_back(event).await?
             || !self.is_shown_to_relays(event.id).await?
             || store.reposts_withdrawn_event(event.clone()).await?
         {

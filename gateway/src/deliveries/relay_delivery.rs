@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use nostr_gateway_pipeline::traits::store::upstream::SUPERSEDED;
 
+use nostr_gateway_protocol::Event;
+
 use super::{
     Deliveries,
     dispatcher::{Retry, Timing},
@@ -93,6 +95,12 @@ impl Deliveries {
         next.map_or(Ok(()), |(text, retry_after)| Err(retry(text, retry_after)))
     }
 
+    /// An owner's events are never hidden, but they may have been before, or their author is no owner any more.
+    pub(super) async fn is_kept_back(&self, event: &Event) -> Result<bool, StoreError> {
+        let marks = self.setup.store.kept_back_marks(&[event]).await?;
+        Ok(marks.values().any(|marks| !marks.is_empty()))
+    }
+
     async fn send_one(&self, relay: &Connection, stored: &LocatedEvent) -> SendResult {
         if let Some(why) = barred(stored) {
             return SendResult::Withheld(Withholding::Barred(why));
@@ -108,6 +116,9 @@ impl Deliveries {
         let look_up = async {
             if is_outdated(&*self.setup.store, &stored.event).await? {
                 return Ok(Some(Withholding::Barred(OUTDATED)));
+            }
+            if self.is_kept_back(&stored.event).await? {
+                return Ok(Some(Withholding::Barred("it is hidden or kept back")));
             }
             Ok(match self.setup.store.locate(stored.event.id).await? {
                 Some(now) => barred(&now).map(Withholding::Barred),

@@ -228,17 +228,29 @@ impl PluginChain {
 
     /// The plugins whose decisions count: all that are neither disabled nor in a dry run.
     pub fn enforced(&self) -> PluginScopes {
-        let scope = |entry: &ChainEntry| {
+        let scope = |entry: &ChainEntry, earlier: &[&str]| {
             // Its settings say whose objections it applies.
             let manifest = if entry.has_moderators() { entry.manifest() } else { None };
             let settings = manifest.map(|manifest| &manifest.config);
-            serde_json::json!([entry.applies_to, settings]).to_string()
+            let mut scope = vec![serde_json::json!(entry.applies_to), serde_json::json!(settings)];
+
+            // An earlier plugin may route events into its topics.
+            if !entry.applies_to.topics.is_empty() {
+                scope.push(earlier.into());
+            }
+            serde_json::json!(scope).to_string()
         };
 
         let generation = self.shared.generation();
         let entries =
             generation.entries.iter().filter(|entry| entry.is_on() && !entry.is_dry_run());
-        entries.map(|entry| (entry.id.clone(), scope(entry))).collect()
+
+        let (mut scopes, mut earlier) = (PluginScopes::new(), Vec::new());
+        for entry in entries {
+            scopes.insert(entry.id.clone(), scope(entry, &earlier));
+            earlier.push(entry.id.as_str());
+        }
+        scopes
     }
 
     /// The id, version, scope and settings of each plugin whose decisions count, in their order. They are the same on

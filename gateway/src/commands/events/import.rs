@@ -101,10 +101,13 @@ impl Import {
         let mut marked = Vec::new();
         for line in self.events.lines().filter(|line| line.contains(KEPT_BACK)).map(str::trim) {
             if let Ok(event) = Event::parse(line)
-                && let Ok(to) = marks.read(line, &event, self.topics.as_deref(), &core.routing)
+                && let Ok(mut to) = marks.read(line, &event, self.topics.as_deref(), &core.routing)
                 && !to.kept_back.is_empty()
-                && !core.store.owners().contains(&event.pubkey)
             {
+                // An owner's events are never hidden from clients.
+                if core.store.owners().contains(&event.pubkey) {
+                    to.kept_back.iter_mut().for_each(|mark| mark.hidden = false);
+                }
                 marked.push((event.id, to.kept_back));
             }
         }

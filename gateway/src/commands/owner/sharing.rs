@@ -70,7 +70,10 @@ fn destinations(event: &EventLocation) -> Vec<String> {
     // Besides topics that were left, the only one that a local event can be in is that of replicas.
     let is_copied = event.topics.iter().any(|topic| topic.private && !topic.left);
     let place = if is_copied { "this gateway and its replicas" } else { "this gateway" };
-    let local = event.local.as_ref().map(|why| format!("only on {place}: {}", why.text));
+    let is_at_relay = event.deliveries.iter().any(|delivery| delivery.state == "delivered");
+    let state =
+        if is_at_relay { "not shared by itself".to_owned() } else { format!("only on {place}") };
+    let local = event.local.as_ref().map(|why| format!("{state}: {}", why.text));
     let topics =
         event.topics.iter().flat_map(|topic| [reach(topic)].into_iter().chain(mail(topic)));
     let deliveries = event.deliveries.iter().map(delivery);

@@ -388,7 +388,9 @@ impl SyncRun<'_> {
     /// Fetches what is missing here, if that is wanted. Returns the events that the relay lacks.
     async fn compare(&self) -> Result<Vec<EventId>, RelaySyncError> {
         // Relays must learn nothing about a private topic, not even its ids.
-        if self.client.announced().negentropy && self.source.is_public() {
+        // And strfry's reconciliation leaves out what needs authentication, even after that.
+        let may_be_incomplete = self.wanted.down && self.parts.options.auth.is_some();
+        if self.client.announced().negentropy && self.source.is_public() && !may_be_incomplete {
             match self.reconcile().await {
                 Err(RelaySyncError::ReconcileFailed(why)) => {
                     tracing::debug!(why, "the relay cannot reconcile; paging instead");

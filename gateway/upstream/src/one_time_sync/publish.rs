@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use nostr_gateway_pipeline::traits::store::upstream::Response;
 use nostr_gateway_pipeline::{Receipt, Role, Scope, StoreError, StreamRelay, sending::Answers};
+use nostr_gateway_pipeline::{event::origin::is_from_client, traits::store::upstream::Response};
 use nostr_gateway_protocol::{Event, EventId, Filter};
 use tokio::time::{Instant, sleep};
 
@@ -57,15 +57,15 @@ impl SyncRun<'_> {
         Ok(others)
     }
 
-    /// Records what the relay has accepted, so that no stream lists it as unsent any longer, and so that owners see
-    /// where their events are.
+    /// Records what the relay has accepted, so that no stream lists it as unsent any longer, and so that `where` knows
+    /// it of the events of owners and clients.
     pub(super) async fn save_accepted(&self) -> Result<(), StoreError> {
         let accepted = std::mem::take(&mut *self.accepted.lock());
         let url = &self.source.url;
 
-        let of_owners = accepted.iter().filter(|(_, is_of_owner)| *is_of_owner);
+        let from_here = accepted.iter().filter(|(_, is_from_here)| *is_from_here);
         let receipts = Vec::from_iter(
-            of_owners.map(|(id, _)| Receipt { id: *id, response: Response::Accepted }),
+            from_here.map(|(id, _)| Receipt { id: *id, response: Response::Accepted }),
         );
         if !receipts.is_empty() {
             self.parts.receipts.save_receipts(url.clone(), receipts).await?;
@@ -180,9 +180,10 @@ impl SyncRun<'_> {
                 }
                 SendResult::Accepted { .. } => {
                     self.counts.change().sent += 1;
-                    self.accepted
-                        .lock()
-                        .push((offer.outgoing.event.id, offer.outgoing.is_of_owner));
+                    self.accepted.lock().push((
+                        offer.outgoing.event.id,
+                        offer.outgoing.is_of_owner || is_from_client(&offer.outgoing.origin),
+                    ));
                 }
                 SendResult::Withheld(_)
                 | SendResult::Refused { refusal: PublishRefusal::Expiring, .. } => {

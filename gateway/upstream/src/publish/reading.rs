@@ -104,8 +104,17 @@ impl RelayPublisher {
         let names: BTreeSet<_> =
             posts.flat_map(|(entry, _)| context::profile(entry.event.pubkey)).collect();
         let stored = start.reader.referenced(names).await?;
+        let mut profiles = self.entries_before(stored.all().collect(), first).await?;
+
+        // One that a restore has put in doubt waits for the operator.
+        if !profiles.is_empty() {
+            let ids = profiles.iter().map(|entry| entry.event.id).collect();
+            let stopped = start.sending.kept_back_among(ids).await?;
+            profiles.retain(|entry| !stopped.contains(&entry.event.id));
+        }
+
         let mut all = Vec::new();
-        for entry in self.entries_before(stored.all().collect(), first).await? {
+        for entry in profiles {
             if let Ok(topic) = selection.may_leave(&entry, unix_now()) {
                 let only_as_context = !filter.matches(&entry.event);
                 all.push((entry, Chosen { topic, only_as_context, objection: None }));

@@ -44,6 +44,21 @@ pub struct RuleArgs {
     target: TargetArgs,
 }
 
+#[derive(Debug, Args)]
+pub struct UnallowArgs {
+    /// Only say what would be destroyed or published
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+impl From<UnallowArgs> for RuleArgs {
+    fn from(UnallowArgs { dry_run, target }: UnallowArgs) -> Self {
+        Self { reason: None, dry_run, target }
+    }
+}
+
 /// Adapts the help for `allow` and `unallow`, which take no addresses and peers. The hidden flags still parse.
 pub(super) fn for_allow_lists(arg: Arg) -> Arg {
     match arg.get_id().as_str() {

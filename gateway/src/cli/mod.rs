@@ -216,7 +216,7 @@ enum Command {
     ///
     /// With or without a running gateway.
     #[command(mut_args = bans::for_allow_lists)]
-    Unallow(bans::TargetArgs),
+    Unallow(bans::UnallowArgs),
     /// Import events from a file as if a client had published them
     ///
     /// Deletions, bans and plugins apply; duplicates are skipped. With or without a running gateway. Exit
@@ -473,7 +473,7 @@ fn dispatch(command: Command, global: &GlobalArgs) -> Outcome {
         Command::Unban(args) => args.run(Unban, global),
         Command::Banned(output) => show(&Banned {}, output, global),
         Command::Allow(args) => args.run(Allow, global),
-        Command::Unallow(args) => args.run(Unallow, global),
+        Command::Unallow(args) => bans::RuleArgs::from(args).run(Unallow, global),
         Command::Import(args) => import::import(args, global),
         Command::Export(args) => events::export(&args, global),
         Command::Scan(args) => events::scan(&args, global),

@@ -14,7 +14,7 @@ use crate::{
     commands::{
         format,
         preview::{settings::limits_of, unsent_note},
-        setting::forecast,
+        setting::{evictions, forecast},
     },
     config::Config,
     plural::pluralize,
@@ -42,6 +42,10 @@ pub(super) fn run(args: &RetentionArgs, global: &GlobalArgs) -> Outcome {
     if let Some(fault) = loaded.config.storage.size_limit_fault() {
         eprintln!("warning: {fault}");
     }
+    for (key, eviction) in evictions(&loaded.config, &forecast) {
+        eprintln!("warning: besides what is counted below, because of {key}, {eviction}");
+    }
+
     let causes = causes(&loaded.config, &forecast);
     if args.output.json {
         print(&format!("{:#}\n", to_json(&forecast, &causes, now)))

@@ -10,7 +10,7 @@ use crate::{
         hiding::Unhide,
         owner::{InboxOff, OwnerRemove},
         review::ReviewDecide,
-        rules::{Allow, Ban},
+        rules::{Allow, Ban, Unallow},
     },
     pipeline::{
         PendingReview, ReviewQueue, Role,
@@ -81,6 +81,27 @@ impl Irreversible for Allow {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
         let (RuleTarget::Event(id), _) = self.0.check()? else { return Ok(Preview::default()) };
         Ok(find_held(counter, id).await?.map(|held| approval(counter, &held)).unwrap_or_default())
+    }
+}
+
+impl Irreversible for Unallow {
+    async fn preview(&self, counter: &Counter<'_>) -> Previewed {
+        let (target @ RuleTarget::Key(key), _) = self.0.check()? else {
+            return Ok(Preview::default());
+        };
+        if !target.is_allowed(&counter.core()?.moderation) || counter.owners.contains(&key) {
+            return Ok(Preview::default());
+        }
+
+        let events = counter.all(by_author(key), None).await?;
+        if events.count == 0 {
+            return Ok(Preview::default());
+        }
+        let action =
+            format!("lets retention and storage.max_bytes remove the events of {}", key.npub());
+        Ok(Preview::of(action)
+            .events(events)
+            .note("their wallets, lists and reports are no longer spared"))
     }
 }
 

@@ -30,7 +30,7 @@ use super::{
     plugin::removal::PluginRemove,
     problem::{ProblemDismiss, ProblemRetry},
     review::ReviewDecide,
-    rules::{Allow, Ban},
+    rules::{Allow, Ban, Unallow},
     setting::ConfigSet,
     sync::RelaySync,
     timeline::TimelineOn,
@@ -172,7 +172,7 @@ impl PreviewRequest {
         one_of!(UpstreamAdd, UpstreamEdit, UpstreamRemove, UpstreamResume, UpstreamRelease);
         one_of!(TopicLeave, TopicInvite, TopicAllow, TopicMailbox);
         one_of!(TopicConfirm, TopicRemove, TopicRotate, TimelineOn);
-        one_of!(ConfigSet, PluginRemove);
+        one_of!(ConfigSet, PluginRemove, Unallow);
         Err(CommandError::invalid(format!("the command {name:?} has no preview")))
     }
 }

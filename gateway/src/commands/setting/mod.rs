@@ -15,7 +15,7 @@ use serde_json::json;
 pub use autostart::SetAutostart;
 pub use change::SettingChange;
 pub use forecast::forecast;
-pub use preview::Database;
+pub use preview::{Database, evictions};
 
 use super::{
     Audited, Command, CommandError, Context, Entry, backup, config_file, entry,

@@ -55,7 +55,12 @@ pub(super) fn of_change(key: &str, before: &Config, after: &Loaded, database: Da
             preview.notes.extend(pruned_backups(after));
         }
         preview.notes.extend(meaning_of(key));
-        preview.notes.extend(over_budget(key, new.as_u64(), || forecast(after)));
+        if key.starts_with("budget.")
+            && let Some(forecast) = forecast(after)
+        {
+            let evictions = evictions(&after.config, &forecast).into_iter();
+            preview.notes.extend(evictions.filter(|(name, _)| *name == key).map(|(_, text)| text));
+        }
     }
     if RETENTION_KEYS.contains(&key) {
         preview.events =
@@ -194,22 +199,41 @@ fn pruned_backups(Loaded { config, data_dir, .. }: &Loaded) -> Option<String> {
     ))
 }
 
-fn over_budget(
-    key: &str,
-    max_bytes: Option<u64>,
-    forecast: impl FnOnce() -> Option<RetentionForecast>,
-) -> Option<String> {
-    let (pool, what) = match key {
-        "budget.strangers_bytes" => (Pool::Strangers, "events of strangers"),
-        "budget.known_bytes" => (Pool::Known, "events of known authors"),
-        "budget.messages_bytes" => (Pool::Messages, "private messages to owners"),
-        "budget.clients_bytes" => (Pool::Clients, "events from web pages and caches"),
-        _ => return None,
-    };
-    let max_bytes = max_bytes.filter(|max| *max > 0)?;
+/// For each budget that is too small for the stored events, its setting and what it evicts.
+pub fn evictions(config: &Config, forecast: &RetentionForecast) -> Vec<(&'static str, String)> {
+    let budget = &config.budget;
+    let budgets = [
+        ("budget.strangers_bytes", budget.strangers_bytes, Pool::Strangers, "events of strangers"),
+        ("budget.known_bytes", budget.known_bytes, Pool::Known, "events of known authors"),
+        (
+            "budget.messages_bytes",
+            budget.messages_bytes,
+            Pool::Messages,
+            "private messages to owners",
+        ),
+        (
+            "budget.clients_bytes",
+            budget.clients_bytes,
+            Pool::Clients,
+            "events from web pages and caches",
+        ),
+    ];
+    let limited = budgets.into_iter().filter(|(_, max_bytes, ..)| *max_bytes > 0);
+    limited
+        .filter_map(|(key, max_bytes, pool, what)| {
+            Some((key, over_budget(forecast, pool, max_bytes, what)?))
+        })
+        .collect()
+}
 
-    let mut accounts = forecast()?.accounts;
-    accounts.retain(|used| used.account.pool == pool);
+fn over_budget(
+    forecast: &RetentionForecast,
+    pool: Pool,
+    max_bytes: u64,
+    what: &str,
+) -> Option<String> {
+    let accounts =
+        Vec::from_iter(forecast.accounts.iter().filter(|used| used.account.pool == pool));
     let events: u64 = accounts.iter().map(|used| used.events).sum();
     let bytes: u64 = accounts.iter().map(|used| used.bytes).sum();
     let excess = bytes.checked_sub(max_bytes).filter(|excess| *excess > 0)?;

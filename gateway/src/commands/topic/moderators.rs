@@ -296,6 +296,7 @@ impl Command for TopicModerators {
         if !self.remove.is_empty() {
             let command = KeptBackCause::Plugin(PLUGIN.to_owned()).command();
             lines.push(format!("what they have hidden is shown again, but kept back from relays until you run `{command}`"));
+            lines.push("retention and storage.max_bytes no longer spare their reports and lists, so adding them again may hide less".to_owned());
         }
         if !self.add.is_empty() && reply.is_private {
             lines.push("the gateway asks its neighbors in public topics for the moderators' events, so these neighbors \

@@ -25,13 +25,16 @@ export function writersCard(refresh) {
 		await refresh();
 	}
 
+	/** @type {(key: string) => Promise<unknown>} */
+	const remove = (key) => afterPreview("Remove", "unallow", { key }, () => change("unallow", key, "Taken off the list."));
+
 	const list = region((/** @type {ShownWriters} */ { rule, lines, total }) => [
 		p(withCode(RULES[rule] ?? OPEN)),
 		rule !== "list" && muted(withCode(HOW_TO_LIMIT)),
 		lines.map(({ key = "" }) =>
 			spread(
 				person(key),
-				button("Remove", () => change("unallow", key, "Taken off the list."), { about: `writer ${shortKey(key)}` }),
+				button("Remove", () => remove(key), { about: `writer ${shortKey(key)}` }),
 			),
 		),
 		total > lines.length &&

@@ -11,11 +11,13 @@ use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
 use crate::{
+    bridge::stream,
     common::{
         malformed_peers::Peer,
         sharing::npub,
         sync::{SOON, held, publish},
     },
+    problems::support::{arrives, relay},
     sync::{EVENTS_IN, becomes, builder, knowing},
 };
 
@@ -327,4 +329,36 @@ async fn an_import_keeps_a_stored_event_and_a_forged_copy_does_not() {
     assert!(gateway.interrupt().await.success());
     let gateway = gateway.restart_with(|b| b.set("budget", "strangers_bytes", "1")).await;
     becomes(&gateway, &events::ids(&notes[..1])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_keeps_its_budget_when_a_relay_returns_it() {
+    let relay = relay().await;
+    let base = builder("A", &[]).await.open_access();
+    let gateway = base.table(&stream("bridge", &relay.url(), "both", "")).start().await;
+    let is_live = |stream: &serde_json::Value| stream["relays"][0]["state"] == "live";
+    gateway.wait_for_stream("bridge", "it is live", SOON, is_live).await;
+
+    let [of_client, of_peer, marker] =
+        ["client", "peer", "marker"].map(|text| note(&Keys::generate(), text));
+    let (url, remote) = (gateway.topic_url("town"), [("X-Forwarded-For", "203.0.113.7")]);
+    RawClient::try_connect_with(&url, &remote).await.unwrap().publish_accepted(&of_client).await;
+    let peer = Peer::join(&gateway, "town").await;
+    peer.say(events::json(&of_peer)).await;
+    for event in [&of_client, &of_peer] {
+        arrives(&relay, event).await;
+    }
+
+    // The marker follows the two copies, and is kept like any event that a stream brings first.
+    gateway.wait_for_metric(r#"nostr_gateway_events_total{origin="upstream""#, 2, SOON).await;
+    relay.publish(&marker);
+    wait_for_events(&gateway, &[marker]).await;
+    let budgets = poll_until("the marker is counted", SOON, async || {
+        Some(gateway.status().await["budgets"].take()).filter(|all| all["kept_events"] != 0)
+    })
+    .await;
+    let pools = budgets["pools"].as_array().unwrap();
+    let events_in = |name| pools.iter().find(|one| one["pool"] == name).map(|one| &one["events"]);
+    let counts = json!([events_in("remote"), events_in("strangers"), budgets["kept_events"]]);
+    assert_eq!(counts, json!([1, 1, 1]), "{budgets}");
 }

@@ -63,7 +63,7 @@ impl SmallDisk {
         fs::write(self.0.join("filler"), vec![7; size as usize]).unwrap();
     }
 
-    fn empty(&self) {
+    pub fn empty(&self) {
         fs::remove_file(self.0.join("filler")).unwrap();
     }
 }
@@ -103,7 +103,7 @@ async fn publish_until_full(gateway: &Gateway, keys: &Keys) -> Vec<String> {
 }
 
 /// Fills the disk repeatedly, because the gateway frees space from its own log, until it cannot store events.
-async fn fill_up(disk: &SmallDisk, gateway: &Gateway, keys: &Keys) {
+pub async fn fill_up(disk: &SmallDisk, gateway: &Gateway, keys: &Keys) {
     let mut client = RawClient::connect_as(&gateway.url(), &[keys]).await;
     for n in 0..100 {
         disk.fill();

@@ -12,7 +12,9 @@ use serde_json::json;
 use crate::{
     bridge::stream,
     common::sharing::{builder, npub},
-    problems::support::{arrives, publish, relay, relay_list, with_outbox},
+    problems::support::{
+        MINUTE, arrives, publish, relay, relay_list, run, stopped_relay, with_outbox,
+    },
     removals::support::{answer_to, publish_waiting},
     sharing::{locate, sorted_ids, wait_until_located},
 };
@@ -352,4 +354,63 @@ async fn where_says_that_the_relay_of_the_outbox_or_of_a_stream_keeps_a_newer_ve
     let text = gateway.command(&["where", &profile.id.to_hex()]).await.stdout;
     assert_eq!(text.matches("the relay keeps a newer version").count(), 2, "{text}");
     assert_eq!(gateway.command(&["waiting", "--json"]).await.json()["failed"], json!([]));
+}
+
+async fn wait_until_idle(gateway: &Gateway) {
+    poll_until("no delivery is pending", MINUTE, async || {
+        (gateway.command(&["waiting", "--json"]).await.json()["total"] == 0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_owners_hidden_events_are_neither_delivered_nor_offered() {
+    let (own, author) = (relay().await, Keys::generate());
+    let gateway = with_outbox(&Keys::generate()).start().await;
+    let profile = event(&author, 0, "{}", &[], now());
+    let [hidden, shown, marker] = ["hidden", "shown", "marker"].map(|text| note(&author, text));
+    let mut town = RawClient::connect(&gateway.topic_url("town")).await;
+    for event in [&profile, &hidden, &shown] {
+        town.publish_accepted(event).await;
+    }
+    for event in [&profile, &hidden] {
+        run(&gateway, &format!("hide {}", event.id)).await;
+    }
+
+    gateway.add_owner(&author).await;
+    let list = relay_list(&author, &[&own]);
+    for event in [&list, &marker] {
+        publish(&gateway, event).await;
+        arrives(&own, event).await;
+    }
+    wait_until_idle(&gateway).await;
+    assert_eq!(own.ids(), events::ids([&list, &marker]));
+
+    let offers = async |event| locate(&gateway, event).await["can_send_to"].take();
+    assert_eq!([offers(&hidden).await, offers(&shown).await], [json!([]), json!([own.url()])]);
+    run(&gateway, &format!("unhide {}", hidden.id)).await;
+    assert_eq!(offers(&hidden).await, json!([own.url()]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_owners_pending_note_is_not_delivered_once_it_is_hidden() {
+    let (mut own, author) = (stopped_relay().await, Keys::generate());
+    let mut gateway = with_outbox(&Keys::generate()).start().await;
+    gateway.add_owner(&author).await;
+    let list = relay_list(&author, &[&own]);
+    let [hidden, marker] = ["hidden", "marker"].map(|text| note(&author, text));
+    for event in [&list, &hidden, &marker] {
+        publish(&gateway, event).await;
+        wait_until_located(&gateway, event, "/deliveries/0/to", &own.url()).await;
+    }
+
+    run(&gateway, &format!("owner remove {}", npub(&author))).await;
+    run(&gateway, &format!("hide {}", hidden.id)).await;
+    gateway.interrupt().await;
+    own.restart().await;
+    let gateway = gateway.restart().await;
+
+    arrives(&own, &marker).await;
+    wait_until_idle(&gateway).await;
+    assert_eq!(own.ids(), events::ids([&list, &marker]));
 }

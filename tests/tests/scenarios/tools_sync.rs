@@ -228,6 +228,42 @@ async fn sync_authenticates_only_on_request() {
     assert!(text.contains("has not let the gateway authenticate"), "{text}");
 }
 
+/// strfry's NIP-77 leaves out the events that need authentication, even after it.
+#[tokio::test(flavor = "multi_thread")]
+async fn sync_with_authentication_fetches_by_paging() {
+    let all = notes(&Keys::generate(), 0..30, 1);
+    for (flags, by, added) in [
+        (&[][..], "negentropy", 30),
+        (&["--auth"], "paging", 30),
+        (&["--auth", "--direction", "both"], "paging", 30),
+        (&["--auth", "--direction", "up"], "negentropy", 0),
+    ] {
+        let relay = ScriptedRelay::with_events(Script::with_negentropy(), &all).await;
+        let (builder, url) = (GatewayBuilder::new(GATEWAY, "A").topics(&["town"]), relay.url());
+        let reply = builder.command(&[&["sync", &url, "--json"], flags].concat()).await.json();
+        assert_eq!(json!([reply["by"], reply["added"]]), json!([by, added]), "{flags:?}: {reply}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn where_names_the_relay_to_which_sync_has_sent_a_local_note() {
+    let relay = ScriptedRelay::start(Script::default()).await;
+    let gateway = GatewayBuilder::new(GATEWAY, "A").default_sharing("town").start().await;
+    // An old note on `/` counts as a client's copy, and stays local.
+    let note = notes(&Keys::generate(), 0..1, 1).remove(0);
+    RawClient::connect(&gateway.url()).await.publish_accepted(&note).await;
+    let locate = async || gateway.command(&["where", &note.id.to_hex()]).await.stdout;
+    let before = locate().await;
+    assert!(before.contains("only on this gateway"), "{before}");
+
+    let (url, filter) = (relay.url(), json!({"authors": [note.pubkey]}).to_string());
+    let up = ["sync", &url, "--direction", "up", "--filter", &filter];
+    gateway.command(&up).await.assert_success();
+    assert_eq!(relay.ids(), [note.id.to_hex()]);
+    let after = locate().await;
+    assert!(after.contains(&url) && !after.contains("only on this gateway"), "{after}");
+}
+
 /// The relay must not even learn the ids of events in a private topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_reveals_nothing_of_a_private_topic() {

@@ -141,6 +141,29 @@ pub async fn dismiss_doubt(cell: &mut Cell) {
     cell.check().await;
 }
 
+/// With `context`, a note takes its author's profile along, at any age.
+pub async fn write_after_profile_in_doubt(cell: &mut Cell) {
+    cell.edit_file("filter = { kinds = [1, 1111] }", "filter = { kinds = [0, 1] }\ncontext = true")
+        .await;
+    cell.check().await;
+    run(&cell.gateway, "upstream pause bridge").await;
+    let profile = events::event(&cell.user, 0, r#"{"name":"in doubt"}"#, &[], cell.now());
+    cell.publish(&profile, Withheld).await;
+    run(&cell.gateway, "backup backup --with-key").await;
+    cell.gateway.stop().await;
+
+    fs::remove_dir_all(cell.gateway.data_dir()).unwrap();
+    cell.command("restore backup").await;
+    run(&cell.gateway, "upstream resume bridge").await;
+    cell.publish(&events::note(&cell.user, "after the restore"), Sent).await;
+    cell.check().await;
+
+    wait_for_problem(&cell.gateway, "stream_unsent").await;
+    run(&cell.gateway, "problem retry stream_unsent bridge").await;
+    cell.expect(&profile, Sent);
+    cell.check().await;
+}
+
 pub async fn restore_outbox_into_empty_directory(cell: &mut Cell) {
     run(&cell.gateway, "backup backup --with-key").await;
     cell.gateway.stop().await;

@@ -122,6 +122,7 @@ table! {
         Stream,           Stopped, data::import_previous_data(2);
         Stream,           Stopped, data::import_what_another_stream_owes();
         Stream,           Stopped, data::dismiss_doubt();
+        Stream,           Stopped, data::write_after_profile_in_doubt();
     }
     a_repair_changes_nothing_about_sending {
         Inbox,            Stopped, data::repair();
@@ -181,6 +182,7 @@ table! {
         Stream, Running,           moderation::narrow_hiding_plugin("origins=upstream");
         Stream, Running | Stopped, moderation::narrow_rejecting_plugin();
         Stream, Running,           moderation::take_plugin_from_stream();
+        Stream, Running | Stopped, moderation::move_router_behind_plugin();
     }
     a_way_around_a_plugin_sends_nothing {
         Stream, Running,           moderation::import_past_plugin();

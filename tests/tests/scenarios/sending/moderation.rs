@@ -292,6 +292,23 @@ pub async fn take_plugin_from_stream(cell: &mut Cell) {
     stays_as_shown(cell, &rejected, "blocklist").await;
 }
 
+/// The blocklist checks only `town`, so it sees the note only if the router runs first.
+pub async fn move_router_behind_plugin(cell: &mut Cell) {
+    let rules = "rules = [{ tags = { t = ['kitten'] }, topics = ['town'] }]";
+    cell.gateway.stop().await;
+    cell.gateway
+        .configure(|builder| keep_file(builder).install_shipped_plugin("topic-router", rules, &[]));
+    add_blocklist(cell).await;
+    run(&cell.gateway, "topic join garden").await;
+    run(&cell.gateway, "plugin set blocklist topics=town").await;
+    let rejected = events::event(&Keys::generate(), 1, "rejected", &[&["t", "kitten"]], cell.now());
+    let _source = add_source(cell, &rejected, "source", "garden", "").await;
+    wait_until_refused(cell, &rejected).await;
+
+    cell.command("plugin set topic-router order=200").await;
+    stays_as_shown(cell, &rejected, "blocklist").await;
+}
+
 pub async fn add_stream_without_plugin(cell: &mut Cell, first: Source) {
     add_blocklist(cell).await;
     run(&cell.gateway, "plugin add moderators --grant kv,lookup,hiding,known-authors").await;

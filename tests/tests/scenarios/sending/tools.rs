@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::support::{
     DAY_S, arrives, assert_says, bridge, builder, note, publish, relay, release, run,
+    wait_until_visible,
 };
 
 async fn sync_up(gateway: &Gateway, relay: &ScriptedRelay) -> Value {
@@ -63,12 +64,18 @@ async fn sync_prints_the_command_that_sends_the_owners_history() {
 }
 
 /// Imports another gateway's export. Returns its visible and its hidden note, and the output.
-async fn import_with_hidden_note(gateway: &Gateway) -> ([Event; 2], String) {
+/// With `is_of_owner`, the hidden note's author has become an owner of both gateways.
+async fn import_with_hidden_note(gateway: &Gateway, is_of_owner: bool) -> ([Event; 2], String) {
     let (source, notes) = (builder("source").start().await, ["visible", "hidden"].map(note));
     for event in &notes {
         publish(&source.topic_url("town"), event).await;
     }
     run(&source, &format!("hide {}", notes[1].id)).await;
+    if is_of_owner {
+        for gateway in [&source, gateway] {
+            run(gateway, &format!("owner add {}", notes[1].pubkey)).await;
+        }
+    }
 
     let export = source.command(&["export"]).await.stdout;
     fs::write(gateway.config_file().with_file_name("events.jsonl"), export).unwrap();
@@ -77,17 +84,18 @@ async fn import_with_hidden_note(gateway: &Gateway) -> ([Event; 2], String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_keeps_hidden_events_back_until_they_are_released() {
-    for is_stopped in [false, true] {
+    for (is_stopped, is_of_owner) in [(false, false), (true, false), (false, true)] {
         let (relay, marker) = (relay().await, note("marker"));
         let mut gateway = builder("A").table(&bridge(&relay.url())).start().await;
         if is_stopped {
             gateway.interrupt().await;
         }
-        let ([visible, hidden], output) = import_with_hidden_note(&gateway).await;
+        let ([visible, hidden], output) = import_with_hidden_note(&gateway, is_of_owner).await;
         if is_stopped {
             gateway = gateway.restart().await;
         }
 
+        wait_until_visible(&gateway.topic_url("town"), &hidden, is_of_owner).await;
         arrives(&relay, &visible).await;
         publish(&gateway.topic_url("town"), &marker).await;
         arrives(&relay, &marker).await;
@@ -101,7 +109,7 @@ async fn an_import_keeps_hidden_events_back_until_they_are_released() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_leaves_out_what_is_kept_back() {
     let (relay, gateway) = (relay().await, builder("A").start().await);
-    let (notes, _) = import_with_hidden_note(&gateway).await;
+    let (notes, _) = import_with_hidden_note(&gateway, false).await;
     let shown = note("hidden by a plugin that this gateway lacks");
     let mut line = json!(shown);
     line[r#"gateway_kept_back=[{"plugin":"moderators"}]"#] = Value::Null;

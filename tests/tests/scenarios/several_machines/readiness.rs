@@ -6,7 +6,10 @@ use nostr_gateway_tests::{Gateway, Network, RawClient, events, http, poll_until}
 use nostr_sdk::Keys;
 use serde_json::json;
 
-use super::{SOON, add, is_ready, join, kill, problems, replica, start_first, wait_until_ready};
+use super::{
+    SOON, add, is_ready, join, kill, post, problems, replica, start_first, wait_until_ready,
+};
+use crate::full_disk::{SmallDisk, fill_up};
 
 const BATCH: u64 = 3_000;
 
@@ -106,4 +109,55 @@ async fn after_a_partition_the_replica_that_has_missed_more_is_not_ready() {
     })
     .await;
     assert_eq!(count(&second).await, BATCH);
+}
+
+/// One replica takes notes while the other's disk is full. A reconciliation may run during that time, or not.
+async fn assert_ready_only_with_missed_notes(reconciles_while_full: bool) {
+    const NOTES: u64 = 10;
+    const NOT_STORED: &str = r#"nostr_gateway_events_total{outcome="refused",reason="error""#;
+    let builder = replica("second");
+    let disk = SmallDisk::mount(&builder.data_dir(), "40m");
+    let first = start_first(replica("first")).await;
+    let second = add(&first, builder).await;
+    wait_until_ready(&first).await;
+
+    fill_up(&disk, &second, &Keys::generate()).await;
+    let (author, refused) = (Keys::generate(), second.metric(NOT_STORED).await);
+    for n in 0..NOTES {
+        post(&first, &author, &n.to_string()).await;
+    }
+    second.wait_for_metric(NOT_STORED, refused + NOTES, SOON).await;
+    let mut client = RawClient::connect(&second.url()).await;
+    let of_author = [json!({"authors": [author.public_key()]})];
+    assert_eq!(client.count(&of_author).await, 0);
+
+    if reconciles_while_full {
+        // The command fails, because the notes cannot be stored.
+        second.command(&["topic", "sync", "replicas"]).await;
+        poll_until("it knows that it is behind", SOON, async || {
+            (!problems(&second, "replica_catching_up").await.is_empty()).then_some(())
+        })
+        .await;
+    }
+
+    disk.empty();
+    poll_until("it is ready", SOON, async || {
+        assert!(is_ready(&first).await, "{}", first.status().await["problems"]);
+        is_ready(&second).await.then_some(())
+    })
+    .await;
+    let stored = client.count(&of_author).await;
+    assert_eq!(stored, NOTES, "it is ready, and lists {}", second.status().await["problems"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn after_a_full_disk_a_replica_is_ready_only_with_what_reconciliation_has_offered() {
+    assert_ready_only_with_missed_notes(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn after_a_full_disk_a_replica_is_ready_only_with_what_gossip_has_offered() {
+    assert_ready_only_with_missed_notes(false).await;
 }

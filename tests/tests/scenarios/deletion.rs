@@ -10,7 +10,7 @@ use nostr_gateway_tests::{
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
 
-use crate::{DHT_TESTNET, GATEWAY};
+use crate::{DHT_TESTNET, GATEWAY, common::tools_export::file};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -269,6 +269,46 @@ async fn a_request_to_vanish_removes_earlier_events() {
     let later = events::event(&bob, 1_059, "", &[&["p", &hex]], now - 9);
     client.publish_accepted(&later).await;
     assert_eq!(client.stored_ids(&[json!({"kinds": [1_059]})]).await, [later.id.to_hex()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_to_vanish_from_a_topic_or_another_path_deletes_nothing() {
+    const URL: &str = "wss://relay.example.org/nostr";
+    let gateway = GatewayBuilder::new(GATEWAY, "vanishing")
+        .topics(&["town"])
+        .set("relay", "url", &format!("{URL:?}"))
+        .start()
+        .await;
+    let mut root = RawClient::connect(&gateway.url()).await;
+    let mut town = RawClient::connect(&gateway.topic_url("town")).await;
+    let (alice, now) = (Keys::generate(), events::now());
+    let note = |text: &str| events::event(&alice, 1, text, &[], now - 50);
+    let vanish = |url: &str| events::event(&alice, 62, "", &[&["relay", url]], now - 10);
+    let first = note("first");
+    town.publish_accepted(&first).await;
+
+    for (url, prefix) in [
+        (gateway.topic_url("town").as_str(), "restricted"),
+        ("wss://relay.example.org/nostr/topic/town", "restricted"),
+        ("wss://relay.example.org/other", "invalid"),
+        ("wss://relay.example.org", "invalid"),
+    ] {
+        let request = vanish(url);
+        for client in [&mut town, &mut root] {
+            client.publish_rejected(&request, prefix).await;
+        }
+        assert!(!holds(&mut root, &request).await, "{url}");
+
+        let (_folder, path) = file(&[events::json(&request)]);
+        gateway.command(&["import", &path]).await.assert_success();
+        assert!(holds(&mut root, &request).await, "{url}");
+        assert!(holds(&mut root, &first).await, "{url}");
+        // The stored request is no tombstone either.
+        town.publish_accepted(&note(url)).await;
+    }
+
+    town.publish_accepted(&vanish(URL)).await;
+    assert!(!holds(&mut root, &first).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,7 +13,7 @@ use crate::{
     common::sharing::{builder, npub},
     phone::{self, phone_on},
     private_topics::{becomes, invite},
-    sharing::{in_topic, locate, neighbor_of, sorted_ids, wait_until_located},
+    sharing::{assert_not_joined, in_topic, locate, neighbor_of, sorted_ids, wait_until_located},
 };
 
 const SITE: &str = "https://client.example";
@@ -305,6 +305,34 @@ async fn removed_private_events_are_remembered() {
         assert_eq!(locate(&gateway, event).await["audience"], "private");
     }
     assert_eq!(in_topic(&gateway, "den").await, events::ids(&in_den));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_whose_table_is_removed_stays_private_until_it_is_listed() {
+    let keys = Keys::generate();
+    let mut gateway = builder("gateway").table("[[private_topic]]\nname = 'diary'").start().await;
+    let marker = note(&keys, "marker");
+    RawClient::connect(&gateway.topic_url("town")).await.publish_accepted(&marker).await;
+
+    for start in ["first start without the table", "second start"] {
+        gateway.interrupt().await;
+        gateway =
+            gateway.restart_with(|old| old.no_tables().set("topics", "join_on_visit", "2")).await;
+        let secret = note(&keys, start);
+        RawClient::connect(&gateway.topic_url("diary")).await.publish_accepted(&secret).await;
+
+        assert_eq!(locate(&gateway, &secret).await["audience"], "private", "{start}");
+        let mut page = RawClient::connect_from_page(&gateway.url(), SITE).await;
+        assert_eq!(sorted_ids(&mut page, json!({})).await, events::ids([&marker]), "{start}");
+        assert_not_joined(&gateway, "diary", SITE).await;
+    }
+
+    gateway.interrupt().await;
+    let gateway = gateway.restart_with(|old| old.topics(&["town", "diary"])).await;
+    let (public, url) = (note(&keys, "public"), gateway.topic_url("diary"));
+    RawClient::connect(&url).await.publish_accepted(&public).await;
+    assert_eq!(locate(&gateway, &public).await["audience"], "public");
+    RawClient::connect_from_page(&url, SITE).await.assert_stored(&events::ids([&public])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -123,3 +123,26 @@ async fn a_dry_run_predicts_what_new_rules_then_remove() {
     assert_eq!(left, events::ids(notes[2..].iter().chain([&spared])));
     assert_eq!(gateway.command(&DRY_RUN).await.json()["removed"]["events"], 0);
 }
+
+#[tokio::test]
+async fn a_dry_run_warns_of_a_budget_below_the_stored_messages() {
+    let builder = GatewayBuilder::new(GATEWAY, "budget");
+    let (gateway, owner) = (builder.clone().start().await, Keys::generate());
+    gateway.add_owner(&owner).await;
+    let to_owner = ["p", &owner.public_key().to_hex()];
+    let mut page = RawClient::connect_from_page(&gateway.url(), "https://client.example").await;
+    for _ in 0..3 {
+        let wrap = events::event(&Keys::generate(), 1_059, "", &[&to_owner], events::now());
+        page.publish_accepted(&wrap).await;
+    }
+
+    let warning = "budget.messages_bytes, the next start evicts about 3 of 3 private messages";
+    for (max_bytes, warns) in [("1", true), ("1000000", false), ("0", false)] {
+        let planned = builder.clone().set("budget", "messages_bytes", max_bytes);
+        let result = planned.command(&["retention", "--dry-run", "--json"]).await;
+        assert_eq!(result.json()["stored"]["events"], 3);
+        for words in ["warning: ", warning] {
+            assert_eq!(result.stderr.contains(words), warns, "{max_bytes}: {result:?}");
+        }
+    }
+}

@@ -5,11 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nostr_gateway::pipeline::problems::ProblemCode;
 use nostr_gateway_tests::{Gateway, GatewayBuilder, RawClient, ReferenceRelay, events, poll_until};
 use nostr_sdk::{Event, Keys};
 use serde_json::{Value, json};
 
-use crate::GATEWAY;
+use crate::{
+    GATEWAY,
+    problems::support::{codes, listed, run},
+    sharing::in_topic,
+};
 
 /// Timeout for changes that the gateway detects by itself, on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -228,15 +233,17 @@ async fn an_invalid_file_keeps_the_old_configuration() {
 async fn an_incompletely_written_file_is_ignored() {
     let relay = ReferenceRelay::start(&[]).await;
     let mut gateway = builder("A").upstream("town", &relay.url(), "town").start().await;
-    // An empty file is a valid configuration without streams, but only if it is still empty when read again
-    // after half a second. Repeat if the machine left it empty for too long.
+    let text = fs::read_to_string(gateway.config_file()).unwrap();
+    let (first_part, _) = text.split_once("[[upstream]]").unwrap();
+    // The first part is a valid configuration without streams, but only if the file is unchanged when read again
+    // after half a second. Repeat if the machine left it incomplete for too long.
     for attempt in 1.. {
         let before =
             gateway.wait_for_stream("town", "connected", SOON, is_connected).await["since"].clone();
         let mut longest = Duration::ZERO;
         for _ in 0..20 {
             let began = Instant::now();
-            gateway.write_invalid_config("");
+            gateway.write_invalid_config(first_part);
             tokio::time::sleep(Duration::from_millis(20)).await;
             gateway.configure(|builder| builder);
             longest = longest.max(began.elapsed());
@@ -246,10 +253,37 @@ async fn an_incompletely_written_file_is_ignored() {
             assert_eq!(gateway.stream("town").await["since"], before, "the stream was restarted");
             break;
         }
-        assert!(attempt < 5, "it was empty for {longest:?}");
+        assert!(attempt < 5, "it was incomplete for {longest:?}");
     }
-    gateway.write_invalid_config("");
+    gateway.write_invalid_config(first_part);
     gateway.wait_for_stream("town", "removed", SOON, Value::is_null).await;
+}
+
+/// The defaults would publish what a route has kept private.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_file_applies_only_on_command() {
+    let tables = "[[private_topic]]\nname = 'diary'\n\
+                  [[route]]\nfilter = { kinds = [1] }\ntopics = ['diary']";
+    let mut gateway = builder("A").table(tables).start().await;
+    // The problem shows that the gateway watches the file, and has finished reading it.
+    gateway.configure(|builder| builder.set("limits", "max_future_s", "901"));
+    listed(&gateway, ProblemCode::RestartNeeded, "", "limits.max_future_s").await;
+    let keys = Keys::generate();
+    let mut client = RawClient::connect_as(&gateway.url(), &[&keys]).await;
+
+    gateway.write_invalid_config("");
+    listed(&gateway, ProblemCode::ConfigInvalid, "", "has become empty").await;
+    let private = events::note(&keys, "private");
+    client.publish_accepted(&private).await;
+    wait_for_event(&gateway, "diary", &private).await;
+
+    // Discovery stays off, because its default needs a restart.
+    run(&gateway, "config reload").await;
+    assert!(!codes(&gateway).await.contains(&ProblemCode::ConfigInvalid));
+    let public = events::note(&keys, "public");
+    client.publish_accepted(&public).await;
+    wait_for_event(&gateway, "global", &public).await;
+    assert_eq!(in_topic(&gateway, "global").await, events::ids([&public]));
 }
 
 /// A paused stream stays paused after a restart, and transfers the missed events when it is resumed.

@@ -1,12 +1,13 @@
 //! Scenes with daily backups that are skipped or incomplete.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, os::unix::fs::symlink, path::Path, time::Duration};
 
 use nostr_gateway::{pipeline::problems::ProblemCode, protocol::input::date_text};
 use nostr_gateway_tests::{Gateway, GatewayBuilder, poll_until};
+use nostr_sdk::Keys;
 
-use super::support::{Ended, Listed, listed, run};
-use crate::{GATEWAY, full_disk::SmallDisk};
+use super::support::{Ended, Listed, MINUTE, listed, run};
+use crate::{GATEWAY, files::File, full_disk::SmallDisk, private_topics::home};
 
 const EARLIER: &str = "daily-2020-01-01.backup";
 const BY_HAND: &str = "gateway-1577836800.backup";
@@ -111,4 +112,61 @@ pub async fn an_incomplete_daily_backup_never_has_the_name_of_a_good_one() -> [E
     let ended = problem.ends(&gateway).await;
     assert_eq!(good_ones(), 1);
     [ended]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_daily_backup_without_a_lost_file_displaces_none() {
+    let (gateway, keys, file) = (home(None).await, Keys::generate(), File::picture("a"));
+    let folder = gateway.data_dir().join("backups");
+    fs::create_dir(&folder).unwrap();
+    fs::write(folder.join(EARLIER), "").unwrap();
+    file.share(&gateway, &keys, "den").await;
+    fs::remove_file(file.path(&gateway)).unwrap();
+
+    run(&gateway, "config set storage.daily_backups 1").await;
+    let mut problem = listed(&gateway, ProblemCode::BackupFailed, "", "gone from the disk").await;
+    back_up_elsewhere(&mut problem, &gateway).await;
+    let names = poll_until("no attempt is in flight", MINUTE, async || {
+        let names = names_in(&folder);
+        (names.len() <= 2).then_some(names)
+    })
+    .await;
+    assert!(names[0] == EARLIER && names[1].ends_with(".incomplete.backup"), "{names:?}");
+
+    assert_eq!(file.upload(&gateway, &keys, &[]).await.status, 200);
+    run(&gateway, "config reload").await;
+    problem.ends(&gateway).await;
+    let names = names_in(&folder);
+    assert!(
+        names.len() == 1 && names[0] != EARLIER && !names[0].contains("incomplete"),
+        "{names:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_linked_folder_takes_the_daily_backups_of_only_one_gateway() {
+    let shared = tempfile::tempdir().unwrap();
+    let folder = shared.path();
+    let start = async |name| {
+        let builder = GatewayBuilder::new(GATEWAY, name).set("storage", "daily_backups", "1");
+        fs::create_dir_all(builder.data_dir()).unwrap();
+        symlink(folder, builder.data_dir().join("backups")).unwrap();
+        builder.start().await
+    };
+    let wait_for_backup = async |gateway: &Gateway| {
+        gateway.log_line(MINUTE, |line| line.contains("wrote the daily backup")).await
+    };
+
+    let mut first = start("A").await;
+    wait_for_backup(&first).await;
+    first.interrupt().await;
+    // With an earlier date, a new backup is due, and would displace this one.
+    fs::rename(folder.join(&names_in(folder)[0]), folder.join(EARLIER)).unwrap();
+
+    let second = start("B").await;
+    listed(&second, ProblemCode::BackupFailed, "", "another gateway").await;
+    assert_eq!(names_in(folder), [EARLIER, "daily.owner"]);
+
+    // The folder still belongs to the first gateway.
+    wait_for_backup(&first.restart().await).await;
 }

@@ -111,12 +111,14 @@ async fn commands_for_events_and_owners_have_a_preview() {
     publish(&gateway, "den", &private).await;
     publish(&gateway, "town", &hidden).await;
     stdout(&gateway, &format!("hide {}", hidden[0].id)).await;
+    stdout(&gateway, &format!("allow {}", author.public_key())).await;
     write_events(&gateway, "new.jsonl", &[events::note(&owner, "new")]);
 
     let rows: &[(&str, _)] = &[
         (&format!("share {} --topic town", private[0].id), Some([1, 1, 1])),
         (&format!("unhide {}", hidden[0].id), Some([1, 0, 0])),
         (&format!("ban --event {}", hidden[0].id), Some([1, 0, 0])),
+        (&format!("unallow {}", author.public_key()), Some([5, 0, 2])),
         (&format!("ban {}", author.public_key()), Some([5, 0, 2])),
         ("import new.jsonl --topic town", Some([1, 1, 0])),
         (&format!("inbox off {key}"), None),

@@ -358,7 +358,8 @@ async fn an_event_keeps_its_budget_when_a_relay_returns_it() {
     })
     .await;
     let pools = budgets["pools"].as_array().unwrap();
-    let events_in = |name| pools.iter().find(|one| one["pool"] == name).map(|one| &one["events"]);
+    let events_in =
+        |name: &str| pools.iter().find(|one| one["pool"] == name).map(|one| &one["events"]);
     let counts = json!([events_in("remote"), events_in("strangers"), budgets["kept_events"]]);
     assert_eq!(counts, json!([1, 1, 1]), "{budgets}");
 }

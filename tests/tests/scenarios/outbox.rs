@@ -386,7 +386,7 @@ async fn a_new_owners_hidden_events_are_neither_delivered_nor_offered() {
     wait_until_idle(&gateway).await;
     assert_eq!(own.ids(), events::ids([&list, &marker]));
 
-    let offers = async |event| locate(&gateway, event).await["can_send_to"].take();
+    let offers = async |event: &Event| locate(&gateway, event).await["can_send_to"].take();
     assert_eq!([offers(&hidden).await, offers(&shown).await], [json!([]), json!([own.url()])]);
     run(&gateway, &format!("unhide {}", hidden.id)).await;
     assert_eq!(offers(&hidden).await, json!([own.url()]));

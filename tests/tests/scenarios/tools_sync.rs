@@ -240,7 +240,7 @@ async fn sync_with_authentication_fetches_by_paging() {
     ] {
         let relay = ScriptedRelay::with_events(Script::with_negentropy(), &all).await;
         let (builder, url) = (GatewayBuilder::new(GATEWAY, "A").topics(&["town"]), relay.url());
-        let reply = builder.command(&[&["sync", &url, "--json"], flags].concat()).await.json();
+        let reply = builder.command(&[&["sync", &url, "--json"][..], flags].concat()).await.json();
         assert_eq!(json!([reply["by"], reply["added"]]), json!([by, added]), "{flags:?}: {reply}");
     }
 }

@@ -114,7 +114,7 @@ async fn after_a_partition_the_replica_that_has_missed_more_is_not_ready() {
 /// One replica takes notes while the other's disk is full. A reconciliation may run during that time, or not.
 async fn assert_ready_only_with_missed_notes(reconciles_while_full: bool) {
     const NOTES: u64 = 10;
-    const NOT_STORED: &str = r#"nostr_gateway_events_total{outcome="refused",reason="error""#;
+    const NOT_STORED: &str = r#"nostr_gateway_events_total{outcome="refused""#;
     let builder = replica("second");
     let disk = SmallDisk::mount(&builder.data_dir(), "40m");
     let first = start_first(replica("first")).await;

@@ -194,6 +194,11 @@ impl Reload {
         self.state.lock().clone()
     }
 
+    /// Why the file must not be edited now: the edit would apply the defaults along with it.
+    pub fn emptied(&self) -> Option<&'static str> {
+        self.state.lock().errors.iter().any(|error| error == EMPTIED).then_some(EMPTIED)
+    }
+
     pub fn in_effect(&self) -> Arc<Config> {
         self.in_effect.borrow().clone()
     }

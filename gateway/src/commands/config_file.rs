@@ -55,6 +55,10 @@ pub(super) async fn change<T: Send + 'static>(
     edit: impl FnOnce(&Sources) -> Result<T, CommandError> + Send + 'static,
 ) -> Result<T, CommandError> {
     let reload = &gateway.running()?.reload;
+    if let Some(why) = reload.emptied() {
+        return Err(CommandError::refused(why));
+    }
+
     let sources = reload.current_sources();
     let data_dir = gateway.data_dir.clone();
     let edited = tasks::blocking(move || {

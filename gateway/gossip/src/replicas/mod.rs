@@ -81,13 +81,13 @@ impl Replicas {
     pub fn record_reconciled(&self, peer: EndpointId, is_whole: bool) {
         self.change(peer, |neighbor| {
             neighbor.reconciled = Some(is_whole || neighbor.reconciled == Some(true));
-            neighbor.has_lost = false;
+            neighbor.loss = neighbor.loss.filter(|was_whole| *was_whole && !is_whole);
         });
     }
 
     /// Records that a reconciliation has left events with the neighbor that this gateway could not store.
-    pub fn record_loss(&self, peer: EndpointId) {
-        self.change(peer, |neighbor| neighbor.has_lost = true);
+    pub fn record_loss(&self, peer: EndpointId, is_whole: bool) {
+        self.change(peer, |neighbor| neighbor.loss = neighbor.loss.max(Some(is_whole)));
     }
 
     fn change(&self, peer: EndpointId, change: impl FnOnce(&mut Neighbor)) {

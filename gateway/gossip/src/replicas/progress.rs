@@ -51,8 +51,9 @@ pub struct Neighbor {
     pub is_caught_up: bool,
     /// The events that reconciliations are fetching from it.
     pub missing: usize,
-    /// The last reconciliation could not store all that the neighbor has, for example on a full disk.
-    pub has_lost: bool,
+    /// A reconciliation could not store all that the neighbor has, for example on a full disk, and whether it has covered
+    /// all time. A later one that covers as much ends this.
+    pub loss: Option<bool>,
     /// The size and the end of the last large fetch.
     last_fetch: Option<(usize, Instant)>,
 }
@@ -73,7 +74,7 @@ impl Neighbor {
         } else {
             self.missing.max(recent.map_or(0, |(events, _)| events))
         };
-        fetching.max(self.has_lost.into())
+        fetching.max(self.loss.is_some().into())
     }
 }
 
@@ -290,7 +291,7 @@ mod tests {
         let ([me, peer], now) = (ids(), Instant::now());
         let mut progress = running(peer, now);
         let neighbor = progress.neighbors.get_mut(&peer).unwrap();
-        (neighbor.is_caught_up, neighbor.has_lost) = (true, true);
+        (neighbor.is_caught_up, neighbor.loss) = (true, Some(false));
         assert!(progress.is_catching_up(me, now));
     }
 }

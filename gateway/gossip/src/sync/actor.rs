@@ -214,7 +214,7 @@ impl TopicSync {
             && matches!(ended, SessionOutcome::Done { lost: true, .. })
             && !matches!(initiated, Err(SyncError::PeerOverBudget))
         {
-            replicas.record_loss(peer);
+            replicas.record_loss(peer, deep);
         }
         plans.ended(&peer, ended, now, &mut rand::rng());
         let supports_sync = match &initiated {

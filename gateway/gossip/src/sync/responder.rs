@@ -145,7 +145,7 @@ impl SyncContext {
                 if let Some(replicas) = &topic_sync.replicas {
                     match pulled.lost {
                         0 => replicas.record_reconciled(peer, deep),
-                        _ => replicas.record_loss(peer),
+                        _ => replicas.record_loss(peer, deep),
                     }
                 }
                 let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, deep));
@@ -154,6 +154,12 @@ impl SyncContext {
             Err(SyncError::Violation(error)) => Err(error),
             Err(error) => {
                 tracing::debug!(%error, peer = %peer.fmt_short(), "synchronization failed");
+                if let Some(replicas) = &topic_sync.replicas
+                    && matches!(error, SyncError::NotTaken | SyncError::OverBudget)
+                {
+                    replicas.record_loss(peer, false);
+                }
+
                 let kind = match error {
                     SyncError::Slow => std::io::ErrorKind::TimedOut,
                     _ => std::io::ErrorKind::Other,

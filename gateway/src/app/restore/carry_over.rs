@@ -102,6 +102,8 @@ impl Merge<'_> {
             self.read("private topics", Aside::private_topics).unwrap_or_default();
         let private_ids = self.read("private ids", Aside::private_ids);
 
+        self.keep_reserved_names().await?;
+
         let mut unconfirmed = BTreeSet::new();
         let topics = Arc::new(store.joined_topics());
         if let Some(secrets) = Secrets::open(self).await? {
@@ -160,6 +162,14 @@ impl Merge<'_> {
                 tracing::warn!("cannot keep the {what} of the previous data: {error}");
             })
             .ok()
+    }
+
+    /// Keeps the names private that a `[[private_topic]]` has had since the backup.
+    async fn keep_reserved_names(&self) -> Result<(), StoreError> {
+        let store = &self.core.store;
+        let mut names = BTreeSet::from_iter(store.reserved_topics().await?);
+        names.extend(self.read("reserved names", Aside::reserved_topics).unwrap_or_default());
+        store.save_reserved_topics(Vec::from_iter(names)).await
     }
 
     /// Stays in the public topics that were joined after the backup, because they may owe events. A name that is

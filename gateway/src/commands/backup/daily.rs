@@ -116,6 +116,7 @@ async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> 
     let backup = Backup { if_incomplete: Some(folder.join(incomplete(&name))), ..Backup::to(file) };
     let written = write(gateway, backup).await?;
     if let Some(flaw) = flaw_of(&written) {
+        tasks::blocking(move || prune_incomplete(&folder, &name, max_files)).await??;
         let why = format!("it is incomplete, so the earlier ones are kept: {flaw}");
         return Err(CommandError::failed(why).into());
     }
@@ -227,6 +228,14 @@ fn prune(folder: &Path, today: &str, max_files: u64) -> io::Result<()> {
     excess.try_for_each(|name| fs::remove_file(folder.join(name)))
 }
 
+/// A file that is lost for good makes each day's backup incomplete, so these have a limit of their own. Blocks.
+fn prune_incomplete(folder: &Path, today: &str, max_files: u64) -> io::Result<()> {
+    let mut names = files_until(folder, &incomplete(today))?;
+    names.retain(|name| name.ends_with(INCOMPLETE_ENDING));
+    let mut excess = names.into_iter().skip(usize::try_from(max_files).unwrap_or(usize::MAX));
+    excess.try_for_each(|name| fs::remove_file(folder.join(name)))
+}
+
 impl ProblemSource for DailyBackups {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
         let problem = |fault: String| {
@@ -269,6 +278,25 @@ mod tests {
 
         prune(folder.path(), &today, 3).unwrap();
         assert_eq!(today, "daily-2027-01-15.backup");
+        for (name, stays) in cases {
+            assert_eq!(folder.path().join(name).exists(), stays, "{name}");
+        }
+    }
+
+    #[test]
+    fn incomplete_backups_displace_only_each_other() {
+        let cases = [
+            ("daily-2027-01-15.incomplete.backup", true),
+            ("daily-2027-01-14.incomplete.backup", true),
+            ("daily-2027-01-13.incomplete.backup", false),
+            ("daily-2027-01-12.backup", true),
+        ];
+        let folder = tempfile::tempdir().unwrap();
+        for (name, _) in cases {
+            fs::write(folder.path().join(name), "").unwrap();
+        }
+
+        prune_incomplete(folder.path(), "daily-2027-01-15.backup", 2).unwrap();
         for (name, stays) in cases {
             assert_eq!(folder.path().join(name).exists(), stays, "{name}");
         }

@@ -89,6 +89,13 @@ impl Aside {
         })
     }
 
+    /// See [`crate::Store::reserved_topics`].
+    pub fn reserved_topics(&self) -> Result<Vec<TopicName>, StoreError> {
+        self.select(crate::tables::joined_topics::RESERVED_TOPICS, |row| {
+            Ok(TopicName::new(row.get_ref(0)?.as_str()?).ok())
+        })
+    }
+
     pub fn public_topics(&self) -> Result<Vec<SavedTopic>, StoreError> {
         self.select("SELECT name, how, joined_at FROM joined_topics WHERE NOT private", |row| {
             let name = TopicName::new(row.get_ref(0)?.as_str()?).ok();

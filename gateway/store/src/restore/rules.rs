@@ -23,7 +23,7 @@ pub enum Step {
     InPlace,
     /// Owners, guests, sites, listed keys and bans.
     Access,
-    /// The public topics that were joined after the backup.
+    /// The public topics that were joined after the backup, and the names that were private since.
     Topics,
     /// Rosters, removals, secrets, and which ids are private.
     PrivateTopics,
@@ -83,7 +83,7 @@ pub const TABLES: &[(&str, Rule)] = &[
     ("removed_unsent", Kept(Step::Rows)),
     ("review_queue", Merged(Step::Events)),
     ("sqlite_sequence", FromBackup),
-    ("state", FromBackup),
+    ("state", Merged(Step::Topics)),
     ("tags", FromBackup),
     ("topic_sites", Kept(Step::Access)),
     ("topics", FromBackup),

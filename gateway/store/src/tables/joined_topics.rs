@@ -53,12 +53,13 @@ pub fn private_topic_names(data_dir: &Path) -> Result<Vec<TopicName>, StoreError
     Ok(names.iter().flat_map(|name| TopicName::new(name)).collect())
 }
 
+pub(crate) const RESERVED_TOPICS: &str =
+    "SELECT substr(name, length('reserved/') + 1) FROM state WHERE name GLOB 'reserved/*'";
+
 impl Store {
     /// The names that a `[[private_topic]]` has had. They are in the table `state`.
     pub async fn reserved_topics(&self) -> Result<Vec<TopicName>, StoreError> {
-        let sql =
-            "SELECT substr(name, length('reserved/') + 1) FROM state WHERE name GLOB 'reserved/*'";
-        let names: Vec<String> = self.select(sql, (), |row| row.get(0)).await?;
+        let names: Vec<String> = self.select(RESERVED_TOPICS, (), |row| row.get(0)).await?;
         Ok(names.iter().flat_map(|name| TopicName::new(name)).collect())
     }
 

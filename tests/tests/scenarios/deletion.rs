@@ -307,7 +307,7 @@ async fn a_request_to_vanish_from_a_topic_or_another_path_deletes_nothing() {
         town.publish_accepted(&note(url)).await;
     }
 
-    town.publish_accepted(&vanish(URL)).await;
+    root.publish_accepted(&vanish(URL)).await;
     assert!(!holds(&mut root, &first).await);
 }
 

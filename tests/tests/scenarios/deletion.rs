@@ -277,10 +277,12 @@ async fn a_request_to_vanish_from_a_topic_or_another_path_deletes_nothing() {
     let gateway = GatewayBuilder::new(GATEWAY, "vanishing")
         .topics(&["town"])
         .set("relay", "url", &format!("{URL:?}"))
+        .table("[[private_topic]]\nname = 'den'")
         .start()
         .await;
     let mut root = RawClient::connect(&gateway.url()).await;
     let mut town = RawClient::connect(&gateway.topic_url("town")).await;
+    let mut den = RawClient::connect(&gateway.topic_url("den")).await;
     let (alice, now) = (Keys::generate(), events::now());
     let note = |text: &str| events::event(&alice, 1, text, &[], now - 50);
     let vanish = |url: &str| events::event(&alice, 62, "", &[&["relay", url]], now - 10);
@@ -288,13 +290,14 @@ async fn a_request_to_vanish_from_a_topic_or_another_path_deletes_nothing() {
     town.publish_accepted(&first).await;
 
     for (url, prefix) in [
+        (gateway.topic_url("den").as_str(), "restricted"),
         (gateway.topic_url("town").as_str(), "restricted"),
         ("wss://relay.example.org/nostr/topic/town", "restricted"),
         ("wss://relay.example.org/other", "invalid"),
         ("wss://relay.example.org", "invalid"),
     ] {
         let request = vanish(url);
-        for client in [&mut town, &mut root] {
+        for client in [&mut den, &mut town, &mut root] {
             client.publish_rejected(&request, prefix).await;
         }
         assert!(!holds(&mut root, &request).await, "{url}");

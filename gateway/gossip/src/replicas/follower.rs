@@ -60,6 +60,14 @@ pub async fn follow_neighbors(
         }
 
         for peer in neighbors {
+            // A reconciliation that fails is repeated by its own schedule, so only the first loss asks for one.
+            let name = topic_sync.state.name();
+            if context.start.ingest.budgets().take_unstored(name, crate::peer_id(&peer))
+                && replicas.record_loss(peer, false)
+            {
+                context.hinted(peer, name);
+            }
+
             followers.entry(peer).or_insert_with(|| {
                 let follower = Follower {
                     context: context.clone(),

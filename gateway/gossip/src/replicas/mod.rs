@@ -85,9 +85,14 @@ impl Replicas {
         });
     }
 
-    /// Records that a reconciliation has left events with the neighbor that this gateway could not store.
-    pub fn record_loss(&self, peer: EndpointId, is_whole: bool) {
-        self.change(peer, |neighbor| neighbor.loss = neighbor.loss.max(Some(is_whole)));
+    /// Records that the neighbor has events that this gateway could not store. Returns whether that is news.
+    pub fn record_loss(&self, peer: EndpointId, is_whole: bool) -> bool {
+        let mut is_first = false;
+        self.change(peer, |neighbor| {
+            is_first = neighbor.loss.is_none();
+            neighbor.loss = neighbor.loss.max(Some(is_whole));
+        });
+        is_first
     }
 
     fn change(&self, peer: EndpointId, change: impl FnOnce(&mut Neighbor)) {

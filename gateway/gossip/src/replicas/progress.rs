@@ -51,8 +51,8 @@ pub struct Neighbor {
     pub is_caught_up: bool,
     /// The events that reconciliations are fetching from it.
     pub missing: usize,
-    /// A reconciliation could not store all that the neighbor has, for example on a full disk, and whether it has covered
-    /// all time. A later one that covers as much ends this.
+    /// An event of the neighbor could not be stored, for example on a full disk; true if it may be of any age. A
+    /// reconciliation that covers that time ends this.
     pub loss: Option<bool>,
     /// The size and the end of the last large fetch.
     last_fetch: Option<(usize, Instant)>,

@@ -143,9 +143,10 @@ impl SyncContext {
                     self.confirm(&topic_sync, offered, deep);
                 }
                 if let Some(replicas) = &topic_sync.replicas {
-                    match pulled.lost {
-                        0 => replicas.record_reconciled(peer, deep),
-                        _ => replicas.record_loss(peer, deep),
+                    if pulled.lost == 0 {
+                        replicas.record_reconciled(peer, deep);
+                    } else {
+                        replicas.record_loss(peer, deep);
                     }
                 }
                 let _ = topic_sync.calls.try_send(SyncTrigger::Followed(peer, deep));

@@ -12,7 +12,7 @@ mod meter;
 mod tests;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU8, Ordering},
@@ -88,6 +88,8 @@ struct Shared {
     /// By [`BudgetLimits::group`].
     meters: Mutex<HashMap<Option<TopicName>, Meter>>,
     deliveries: Mutex<HashMap<(TopicName, PeerId), Deliveries>>,
+    /// The members of private topics that have delivered an event for which the disk had no room.
+    unstored: Mutex<HashSet<(TopicName, PeerId)>>,
     pressure: AtomicU8,
 }
 
@@ -200,6 +202,11 @@ impl Budgets {
         self.0.deliveries.lock().clone()
     }
 
+    /// Whether this member of a private topic has delivered an event that could not be stored, since the last call.
+    pub fn take_unstored(&self, topic: &TopicName, peer: PeerId) -> bool {
+        self.0.unstored.lock().remove(&(topic.clone(), peer))
+    }
+
     /// Decides who pays for a candidate, and charges a stranger's event in advance.
     pub(crate) fn admit(&self, candidate: &Candidate, private: &PrivateTopics) -> Admission {
         let Candidate { event, origin, target } = candidate;
@@ -291,6 +298,14 @@ impl Budgets {
                 meter.take_part(&topic, peer, due, LARGE_WEIGHT, Instant::now())
             });
         }
+
+        if !is_public
+            && !outcome.is_settled()
+            && matches!(outcome, Outcome::Refused(Cause::Store | Cause::Budget, _))
+        {
+            self.0.unstored.lock().insert((topic.clone(), peer));
+        }
+
         let mut all = self.0.deliveries.lock();
         if all.len() >= MAX_COUNTED {
             let mut sizes: Vec<u64> = all.values().map(|counted| counted.bytes).collect();

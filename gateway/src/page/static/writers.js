@@ -26,7 +26,8 @@ export function writersCard(refresh) {
 	}
 
 	/** @type {(key: string) => Promise<unknown>} */
-	const remove = (key) => afterPreview("Remove", "unallow", { key }, () => change("unallow", key, "Taken off the list."));
+	const remove = (key) =>
+		afterPreview("Remove", "unallow", { key }, () => change("unallow", key, "Taken off the list."));
 
 	const list = region((/** @type {ShownWriters} */ { rule, lines, total }) => [
 		p(withCode(RULES[rule] ?? OPEN)),

@@ -254,7 +254,14 @@ impl World {
             let (store, is_in) = (&self.core.store, known.topics.contains(topic));
             let fetched = store.fetch(name(topic), vec![event.id]).await.unwrap();
             let offered = store.topic_ids(name(topic), TopicPart::Rest, span, 9).await.unwrap().ids;
-            assert_eq!((fetched.len(), offered.len()), (is_in.into(), is_in.into()), "{topic}");
+
+            // Members never get a direct message, so reconciliation does not name it.
+            let is_offered = is_in && !crate::protocol::kinds::is_for_parties_only(event.kind);
+            assert_eq!(
+                (fetched.len(), offered.len()),
+                (is_in.into(), is_offered.into()),
+                "{topic}"
+            );
             let at_url =
                 self.finds(self.viewer(Client::Program), Scope::Topic(name(topic)), filter).await;
             assert_eq!(at_url, is_in && known.level != Level::Parties, "{topic}");

@@ -232,13 +232,16 @@ async fn sync_authenticates_only_on_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sync_with_authentication_fetches_by_paging() {
     let all = notes(&Keys::generate(), 0..30, 1);
-    for (flags, by, added) in [
-        (&[][..], "negentropy", 30),
-        (&["--auth"], "paging", 30),
-        (&["--auth", "--direction", "both"], "paging", 30),
-        (&["--auth", "--direction", "up"], "negentropy", 0),
+    for (asks, flags, by, added) in [
+        (false, &[][..], "negentropy", 30),
+        (false, &["--auth"], "negentropy", 30),
+        (true, &["--auth"], "paging", 30),
+        (true, &["--auth", "--direction", "both"], "paging", 30),
+        (true, &["--auth", "--direction", "up"], "negentropy", 0),
     ] {
-        let relay = ScriptedRelay::with_events(Script::with_negentropy(), &all).await;
+        let auth = Auth { to_read: asks, to_write: asks };
+        let relay =
+            ScriptedRelay::with_events(Script { auth, ..Script::with_negentropy() }, &all).await;
         let (builder, url) = (GatewayBuilder::new(GATEWAY, "A").topics(&["town"]), relay.url());
         let reply = builder.command(&[&["sync", &url, "--json"][..], flags].concat()).await.json();
         assert_eq!(json!([reply["by"], reply["added"]]), json!([by, added]), "{flags:?}: {reply}");

@@ -387,11 +387,15 @@ struct SyncRun<'r> {
 impl SyncRun<'_> {
     /// Fetches what is missing here, if that is wanted. Returns the events that the relay lacks.
     async fn compare(&self) -> Result<Vec<EventId>, RelaySyncError> {
+        // strfry's reconciliation leaves out what needs authentication, even after that. It may ask for that at any time.
+        let may_be_incomplete = || self.wanted.down && self.client.is_authenticated();
+
         // Relays must learn nothing about a private topic, not even its ids.
-        // And strfry's reconciliation leaves out what needs authentication, even after that.
-        let may_be_incomplete = self.wanted.down && self.parts.options.auth.is_some();
-        if self.client.announced().negentropy && self.source.is_public() && !may_be_incomplete {
+        if self.client.announced().negentropy && self.source.is_public() && !may_be_incomplete() {
             match self.reconcile().await {
+                Ok(_) if may_be_incomplete() => {
+                    tracing::debug!("authenticated meanwhile; paging, too")
+                }
                 Err(RelaySyncError::ReconcileFailed(why)) => {
                     tracing::debug!(why, "the relay cannot reconcile; paging instead");
                 }

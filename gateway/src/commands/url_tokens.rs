@@ -22,9 +22,9 @@ pub fn remove(reply: &mut Value, streams: &[UpstreamConfig]) {
     // One URL may be the beginning of another, whose end would then stay.
     urls.sort_by_key(|url| std::cmp::Reverse(url.len()));
     for url in &urls {
-        // A mere slash at the end is also the beginning of every path at that host.
+        // A mere slash at the end is also the beginning of every path at that host. `wss://RELAY` is a placeholder.
         if let Ok(name) = relay_name(url)
-            && name != url.trim_end_matches('/')
+            && !name.eq_ignore_ascii_case(url.trim_end_matches('/'))
         {
             replace(reply, url, &name);
         }
@@ -93,6 +93,7 @@ mod tests {
         let reply = |relay: &str| {
             json!({
                 "url": "ws://127.0.0.1:4869/topic/town",
+                "problems": [{ "command": "nostr-gateway sync wss://RELAY" }],
                 "topics": [{ "mailbox": relay }],
                 "status": { "problems": [{ "effect": format!("mail waits ({relay}: it is down); see `{relay}`.") }] },
             })

@@ -50,6 +50,7 @@ pub async fn follow_neighbors(
 
     let mut followers: HashMap<EndpointId, OwnedTask<()>> = HashMap::new();
     let mut neighbor_count = topic_sync.state.count();
+    let mut had_room = true;
     loop {
         let neighbors = topic_sync.state.neighbors();
         let others = topic.publishes_in().map(|_| topic.others().len());
@@ -59,12 +60,17 @@ pub async fn follow_neighbors(
             is_new = services.rules.record_caught_up().await.is_err();
         }
 
+        let (name, budgets) = (topic_sync.state.name(), context.start.ingest.budgets());
+        let has_room = budgets.has_disk_for_peers(false);
+        let has_room_again = has_room && !had_room;
+        had_room = has_room;
+
         for peer in neighbors {
-            // A reconciliation that fails is repeated by its own schedule, so only the first loss asks for one.
-            let name = topic_sync.state.name();
-            if context.start.ingest.budgets().take_unstored(name, crate::peer_id(&peer))
-                && replicas.record_loss(peer, false)
-            {
+            // On a nearly full disk, the neighbor's events are not even looked at, so any may be missing. A
+            // reconciliation that fails is repeated by its own schedule, so it is asked for only at a change.
+            let is_behind =
+                budgets.take_unstored(name, crate::peer_id(&peer)) || !has_room || has_room_again;
+            if is_behind && (replicas.record_loss(peer, false) || has_room_again) {
                 context.hinted(peer, name);
             }
 

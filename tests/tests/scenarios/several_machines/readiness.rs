@@ -1,6 +1,6 @@
 //! Tests when a replica passes `/health?strict`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use nostr_gateway_tests::{Gateway, Network, RawClient, events, http, poll_until};
 use nostr_sdk::Keys;
@@ -114,7 +114,6 @@ async fn after_a_partition_the_replica_that_has_missed_more_is_not_ready() {
 /// One replica takes notes while the other's disk is full. A reconciliation may run during that time, or not.
 async fn assert_ready_only_with_missed_notes(reconciles_while_full: bool) {
     const NOTES: u64 = 10;
-    const NOT_STORED: &str = r#"nostr_gateway_events_total{outcome="refused""#;
     let builder = replica("second");
     let disk = SmallDisk::mount(&builder.data_dir(), "40m");
     let first = start_first(replica("first")).await;
@@ -122,11 +121,10 @@ async fn assert_ready_only_with_missed_notes(reconciles_while_full: bool) {
     wait_until_ready(&first).await;
 
     fill_up(&disk, &second, &Keys::generate()).await;
-    let (author, refused) = (Keys::generate(), second.metric(NOT_STORED).await);
+    let author = Keys::generate();
     for n in 0..NOTES {
         post(&first, &author, &n.to_string()).await;
     }
-    second.wait_for_metric(NOT_STORED, refused + NOTES, SOON).await;
     let mut client = RawClient::connect(&second.url()).await;
     let of_author = [json!({"authors": [author.public_key()]})];
     assert_eq!(client.count(&of_author).await, 0);
@@ -134,11 +132,13 @@ async fn assert_ready_only_with_missed_notes(reconciles_while_full: bool) {
     if reconciles_while_full {
         // The command fails, because the notes cannot be stored.
         second.command(&["topic", "sync", "replicas"]).await;
-        poll_until("it knows that it is behind", SOON, async || {
-            (!problems(&second, "replica_catching_up").await.is_empty()).then_some(())
-        })
-        .await;
     }
+
+    // A periodic reconciliation would tell it too, but only after most of a minute.
+    poll_until("it knows that it is behind", Duration::from_secs(30), async || {
+        (!problems(&second, "replica_catching_up").await.is_empty()).then_some(())
+    })
+    .await;
 
     disk.empty();
     poll_until("it is ready", SOON, async || {

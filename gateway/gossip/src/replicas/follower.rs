@@ -60,7 +60,8 @@ pub async fn follow_neighbors(
             is_new = services.rules.record_caught_up().await.is_err();
         }
 
-        let (name, budgets) = (topic_sync.state.name(), context.start.ingest.budgets());
+        let name = topic_sync.state.name();
+        let budgets = context.start.ingest.budgets();
         let has_room = budgets.has_disk_for_peers(false);
         let has_room_again = has_room && !had_room;
         had_room = has_room;

@@ -394,7 +394,7 @@ impl SyncRun<'_> {
         if self.client.announced().negentropy && self.source.is_public() && !may_be_incomplete() {
             match self.reconcile().await {
                 Ok(_) if may_be_incomplete() => {
-                    tracing::debug!("authenticated meanwhile; paging, too")
+                    tracing::debug!("authenticated during the reconciliation; paging again")
                 }
                 Err(RelaySyncError::ReconcileFailed(why)) => {
                     tracing::debug!(why, "the relay cannot reconcile; paging instead");

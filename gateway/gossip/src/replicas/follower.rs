@@ -29,6 +29,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A neighbor that is no replica of this release may restart as one, and stay a neighbor.
 const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(20);
+/// Between two attempts to fetch the events that could not be stored.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest time between two comparisons of all placements.
 const WHOLE_COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -50,7 +52,7 @@ pub async fn follow_neighbors(
 
     let mut followers: HashMap<EndpointId, OwnedTask<()>> = HashMap::new();
     let mut neighbor_count = topic_sync.state.count();
-    let mut had_room = true;
+    let mut next_recovery = Instant::now();
     loop {
         let neighbors = topic_sync.state.neighbors();
         let others = topic.publishes_in().map(|_| topic.others().len());
@@ -60,21 +62,25 @@ pub async fn follow_neighbors(
             is_new = services.rules.record_caught_up().await.is_err();
         }
 
+        // On a nearly full disk, a neighbor's events are not even looked at, so any may be missing.
         let name = topic_sync.state.name();
         let budgets = context.start.ingest.budgets();
         let has_room = budgets.has_disk_for_peers(false);
-        let has_room_again = has_room && !had_room;
-        had_room = has_room;
+        for peer in &neighbors {
+            if budgets.take_unstored(name, crate::peer_id(peer)) || !has_room {
+                replicas.record_loss(*peer, false);
+            }
+        }
+
+        // Only a reconciliation ends a loss, and the usual schedule may have none for long.
+        if has_room && Instant::now() >= next_recovery {
+            for peer in replicas.with_losses() {
+                context.hinted(peer, name);
+                next_recovery = Instant::now() + RECOVERY_INTERVAL;
+            }
+        }
 
         for peer in neighbors {
-            // On a nearly full disk, the neighbor's events are not even looked at, so any may be missing. A
-            // reconciliation that fails is repeated by its own schedule, so it is asked for only at a change.
-            let is_behind =
-                budgets.take_unstored(name, crate::peer_id(&peer)) || !has_room || has_room_again;
-            if is_behind && (replicas.record_loss(peer, false) || has_room_again) {
-                context.hinted(peer, name);
-            }
-
             followers.entry(peer).or_insert_with(|| {
                 let follower = Follower {
                     context: context.clone(),

@@ -85,14 +85,16 @@ impl Replicas {
         });
     }
 
-    /// Records that the neighbor has events that this gateway could not store. Returns whether that is news.
-    pub fn record_loss(&self, peer: EndpointId, is_whole: bool) -> bool {
-        let mut is_first = false;
-        self.change(peer, |neighbor| {
-            is_first = neighbor.loss.is_none();
-            neighbor.loss = neighbor.loss.max(Some(is_whole));
-        });
-        is_first
+    /// Records that the neighbor has events that this gateway could not store.
+    pub fn record_loss(&self, peer: EndpointId, is_whole: bool) {
+        self.change(peer, |neighbor| neighbor.loss = neighbor.loss.max(Some(is_whole)));
+    }
+
+    /// The neighbors whose loss no reconciliation has ended yet.
+    pub fn with_losses(&self) -> Vec<EndpointId> {
+        let progress = self.0.borrow();
+        let losing = progress.neighbors.iter().filter(|(_, neighbor)| neighbor.loss.is_some());
+        losing.map(|(peer, _)| *peer).collect()
     }
 
     fn change(&self, peer: EndpointId, change: impl FnOnce(&mut Neighbor)) {

@@ -32,6 +32,7 @@ use url::{Host, Url};
 
 use super::{
     RelayClientError, RelayClientOptions,
+    acknowledging_stream::AcknowledgingStream,
     counting_stream::{CountingStream, Traffic},
     proxy::Proxy,
     sanitize::sanitize,
@@ -52,9 +53,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 
 #[cfg(not(test))]
-pub(super) type Connection = MaybeTlsStream<TcpStream>;
+pub(super) type Connection = MaybeTlsStream<AcknowledgingStream>;
 #[cfg(test)]
-pub(super) type Connection = MaybeTlsStream<Either<TcpStream, tokio::io::DuplexStream>>;
+pub(super) type Connection = MaybeTlsStream<Either<AcknowledgingStream, tokio::io::DuplexStream>>;
 pub(super) type Socket = WebSocketStream<CountingStream<Connection>>;
 
 /// Opens a TCP connection, with TLS for `wss://`.
@@ -97,6 +98,7 @@ pub(super) async fn connect(
     };
     // Sends small messages at once. If this fails, they are only sent later.
     let _ = stream.set_nodelay(true);
+    let stream = AcknowledgingStream::new(stream);
     #[cfg(test)]
     let stream = Either::Left(stream);
     let Some(name) = name else { return Ok(MaybeTlsStream::Plain(stream)) };

@@ -11,6 +11,7 @@
 //! not subscribe again after a reconnect within the same second, verifies every event, which the pipeline does
 //! anyway, and has no timeout for a lasting subscription that a relay does not answer.
 
+mod acknowledging_stream;
 mod actor;
 mod auth;
 mod connect;

@@ -55,6 +55,8 @@ enum Step {
     Recount { expected: usize },
     /// Finds out whether the relay returns more events at once than it has so far.
     Measure,
+    /// Looks for an event before a second that has filled all answers, which shows that these were at a limit.
+    Older,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -192,7 +194,7 @@ impl Plan {
         }
         answer.has_older |= at < span.from;
         answer.has_newer |= at > span.until;
-        if !contains(span, at) || matches!(step, Step::Measure) {
+        if !contains(span, at) || matches!(step, Step::Measure | Step::Older) {
             return false;
         }
         answer.times.push(at);
@@ -255,8 +257,12 @@ impl Plan {
                 // The relay has other events, and still returned no more.
                 if self.total > self.max_count || answer.has_older || answer.has_newer {
                     self.cut_seconds.extend(seconds);
+                } else if !seconds.is_empty() && self.filter.since.unwrap_or(0) < self.span.from {
+                    // The time before this span was read earlier.
+                    self.tasks.push(Task { span: task.span, step: Step::Older });
                 }
             }
+            Step::Older => self.cut_seconds.extend(answer.has_older.then_some(task.span.from)),
         }
         if let Some(at) = self.full_seconds.first().filter(|_| self.tasks.is_empty()) {
             self.tasks.push(Task { span: second(*at), step: Step::Measure });
@@ -458,7 +464,9 @@ fn can_go_on(task: Task, answer: &Answer, cause: &RequestFailure) -> bool {
         }
         Step::Sample { .. } => cause.is_forbidden() || *cause == RequestFailure::NoEose,
         // Probes have other shapes than the filter, and a relay may have a rule against one.
-        Step::Check { .. } | Step::Recount { .. } | Step::Measure => cause.is_forbidden(),
+        Step::Check { .. } | Step::Recount { .. } | Step::Measure | Step::Older => {
+            cause.is_forbidden()
+        }
     }
 }
 

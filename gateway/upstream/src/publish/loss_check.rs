@@ -4,7 +4,7 @@
 //! Such a loss ends the connection, and takes the events that came last. So each new connection asks for a few of
 //! those, and for more only if one is missing.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use nostr_gateway_pipeline::{
     LogEntry, Seq, StoreError,
@@ -12,7 +12,7 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{Event, EventId, Filter, kinds};
 use nostr_gateway_sys::clock::unix_now;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 use super::{PAGE, RelayAccount};
 use crate::relays::{Answer, Connection, Priority};
@@ -22,6 +22,9 @@ const SAMPLE: usize = 10;
 const MAX_ENTRIES: Seq = 10_000;
 /// Some relays keep events for only a week.
 const MAX_AGE_S: u64 = 6 * 86_400;
+/// The empty answers of a relay that has lost everything count only after some minutes, so an unclear check is repeated.
+const MAX_ATTEMPTS: u32 = 10;
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(60);
 const REASON: &str = "the relay had accepted it, and no longer returns it";
 
 /// A new connection, and the log position that earlier ones have reached.
@@ -36,18 +39,40 @@ pub(super) async fn check_each(
     let mut unchecked: Option<Seq> = None;
     while reconnects.changed().await.is_ok() {
         let Some((client, position)) = reconnects.borrow_and_update().clone() else { continue };
-        for position in BTreeSet::from_iter(unchecked.take().into_iter().chain([position])) {
-            if check(account, &client, position).await.is_none() {
-                tracing::debug!(
-                    url = &*account.selection.relay.url,
-                    "cannot check the relay for lost events"
-                );
-                unchecked = Some(position);
+        let mut positions = BTreeSet::from_iter(unchecked.into_iter().chain([position]));
+
+        for _ in 0..MAX_ATTEMPTS {
+            unchecked = check_all(account, &client, &mut positions).await;
+            if unchecked.is_none() || is_replaced_soon(reconnects.clone()).await {
                 break;
             }
         }
     }
     std::future::pending().await
+}
+
+/// Checks these positions in order, and removes them. Returns the one for which that has failed.
+async fn check_all(
+    account: RelayAccount<'_>,
+    client: &Connection,
+    positions: &mut BTreeSet<Seq>,
+) -> Option<Seq> {
+    while let Some(&position) = positions.first() {
+        if check(account, client, position).await.is_none() {
+            tracing::debug!(
+                url = &*account.selection.relay.url,
+                "cannot check the relay for lost events"
+            );
+            return Some(position);
+        }
+        positions.pop_first();
+    }
+    None
+}
+
+/// Waits for the next attempt. Returns whether the connection has ended before that.
+async fn is_replaced_soon(mut reconnects: watch::Receiver<Reconnect>) -> bool {
+    timeout(ATTEMPT_INTERVAL, reconnects.changed()).await.is_ok()
 }
 
 /// Saves the lost events up to a log position. `None` if the relay or the store gives no clear answer.

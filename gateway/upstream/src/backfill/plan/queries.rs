@@ -53,6 +53,10 @@ impl Plan {
             Step::Measure => {
                 vec![Filter { limit: Some(self.max_count + 1), ..self.filter.clone() }]
             }
+            Step::Older => {
+                let until = Some(span.from.saturating_sub(1));
+                vec![Filter { until, limit: Some(1), ..self.filter.clone() }]
+            }
         }
     }
 

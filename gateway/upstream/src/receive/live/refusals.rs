@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nostr_gateway_pipeline::traits::store::upstream::QueryPartId;
 use nostr_gateway_sys::backoff::doubled;
+use nostr_gateway_sys::clock::unix_now;
 use tokio::time::Instant;
 
 use super::{LiveEvent, LiveSubscriptions, Open};
@@ -33,6 +34,9 @@ impl LiveSubscriptions<'_> {
         // It may take long until it is open again; events that are missed until then are fetched afterwards.
         self.signals.missed(parts.iter().copied());
         if is_live {
+            // Late events may be among them. The daily look-back finds those that come after this one.
+            self.signals.lost(parts.iter().copied(), unix_now());
+            self.signals.renewed(parts.iter().copied());
             self.refused(describe(&cause));
         } else if self.diagnosis.is_none() {
             let client = self.client;

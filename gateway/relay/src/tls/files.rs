@@ -10,7 +10,9 @@ use nostr_gateway_sys::{ca_certs, clock::unix_now, pem, tasks};
 use parking_lot::Mutex;
 use tokio_rustls::rustls::{
     Error,
-    server::{ClientHello, ResolvesServerCert},
+    client::verify_server_name,
+    pki_types::ServerName,
+    server::{ClientHello, ParsedCertificate, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use x509_parser::{certificate::Validity, time::ASN1Time};
@@ -32,6 +34,8 @@ impl ResolvesServerCert for Current {
 
 struct Watcher {
     config: TlsConfig,
+    /// The names in `relay.url` that clients reach over TLS.
+    names: Vec<String>,
     current: Arc<Current>,
     health: TlsHealth,
     /// The files of the current certificate, and when it expires.
@@ -45,10 +49,14 @@ struct Files {
     key: Vec<u8>,
 }
 
-pub(super) async fn start(config: &TlsConfig, health: TlsHealth) -> Certificates {
+pub(super) async fn start(
+    config: &TlsConfig,
+    names: Vec<String>,
+    health: TlsHealth,
+) -> Certificates {
     let current = Arc::new(Current::default());
     let mut watcher =
-        Watcher { config: config.clone(), current: current.clone(), health, loaded: None };
+        Watcher { config: config.clone(), names, current: current.clone(), health, loaded: None };
     watcher.check().await;
     let watch = async move {
         loop {
@@ -93,12 +101,33 @@ impl Watcher {
             return Ok(());
         }
         let (certificate, validity) = files.parse(&self.config)?;
+        if let Some(name) = self.lost_name(&certificate) {
+            let why = format!(
+                "the new certificate is not for {name} (relay.url); if that is intended, restart"
+            );
+            return Err(about_chain(&self.config, why));
+        }
+
         let expires = validity.not_after;
         self.health.set_validity(seconds(&validity.not_before)..seconds(&expires));
         *self.current.0.lock() = Some(Arc::new(certificate));
         self.loaded = Some((files, expires));
         tracing::info!(%expires, "loaded the TLS certificate");
         Ok(())
+    }
+
+    /// A name that works now, and would not with this certificate. A proxy may serve the other names.
+    fn lost_name(&self, next: &CertifiedKey) -> Option<&String> {
+        let current = self.current.0.lock().clone()?;
+        self.names.iter().find(|name| is_for(&current, name) && !is_for(next, name))
+    }
+}
+
+fn is_for(certificate: &CertifiedKey, name: &str) -> bool {
+    let parsed = certificate.end_entity_cert().and_then(ParsedCertificate::try_from);
+    match (parsed, ServerName::try_from(name)) {
+        (Ok(parsed), Ok(name)) => verify_server_name(&parsed, &name).is_ok(),
+        _ => false,
     }
 }
 

@@ -73,7 +73,7 @@ impl TlsPort {
         let (resolver, renewal) = if config.acme {
             acme::start(config, acme_domains(relay), data_dir, health.clone()).await?
         } else {
-            files::start(config, health.clone()).await
+            files::start(config, acme_domains(relay), health.clone()).await
         };
         let mut server = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()?

@@ -288,9 +288,14 @@ impl Marks {
             let marks = listed.iter().flatten().flatten();
             topics.extend(marks.filter_map(|mark| self.private_topic(mark)));
             let named = named.unwrap_or_default().to_vec();
+
+            // A private version here must not take in one that was public.
+            let is_public_version = listed.is_some()
+                && event.identifier().is_some()
+                && !kinds::is_list_or_profile(event.kind);
             if !topics.is_empty() {
                 Target::Restored(topics.into_iter().chain(named).collect())
-            } else if fields.public == true && !is_no_topics {
+            } else if (fields.public == true || is_public_version) && !is_no_topics {
                 Target::Marked(Placement::new(Audience::Public, named))
             } else {
                 usual()

@@ -325,16 +325,10 @@ impl SyncContext {
 
     /// Returns the span of `created_at` that we keep of each part of a topic.
     pub fn spans(&self, topic: &TopicName) -> [Span; 3] {
-        let now = unix_now();
-        let start = &self.start;
-        let until = now.saturating_add(start.max_future_s);
-
-        // A replica needs all that the relay has accepted at any time.
-        let past = if self.replica_services(topic).is_some() { 0 } else { start.max_past_s };
-        let oldest = if past == 0 { 0 } else { now.saturating_sub(past) };
+        let until = unix_now().saturating_add(self.start.max_future_s);
         TopicPart::ALL.map(|part| match part {
-            TopicPart::Requests | TopicPart::Profiles => Span { from: oldest, until },
-            TopicPart::Rest => Span { from: oldest.max(start.reader.kept_since(topic)), until },
+            TopicPart::Requests | TopicPart::Profiles => Span { from: 0, until },
+            TopicPart::Rest => Span { from: self.start.reader.kept_since(topic), until },
         })
     }
 

@@ -144,7 +144,7 @@ impl SyncContext {
             return Err(SyncError::PeerOverBudget);
         }
         topic_sync.note_state(peer, remote);
-        let since = self.window(topic_sync).since(TopicPart::Rest);
+        let since = self.window_of_budgets(topic_sync).since(TopicPart::Rest);
         topic_sync.update_watchers(peer, |progress| progress.since = (since > 0).then_some(since));
         let mut report = SessionReport::default();
         let whole = topic_sync.state.pause().is_none();

@@ -1,4 +1,4 @@
-//! The times that a reconciliation covers, given the budgets.
+//! The times that a reconciliation covers, given the budgets and limits.
 //!
 //! Ids carry no author, so only the recent history that is wanted of strangers is fetched by id. A peer that
 //! wants more gets the older events that are stored here, but those are compared rarely, because the peer may
@@ -75,6 +75,12 @@ impl SyncContext {
     }
 
     pub fn window(&self, topic_sync: &TopicSyncState) -> Window {
+        let accepted = self.accepted_since(topic_sync.topic());
+        Window { since: self.window_of_budgets(topic_sync).since.map(|since| since.max(accepted)) }
+    }
+
+    /// What the budgets leave of strangers' events.
+    pub fn window_of_budgets(&self, topic_sync: &TopicSyncState) -> Window {
         if topic_sync.state.private_topic().is_some() {
             return Window { since: [0; 3] };
         }
@@ -86,6 +92,15 @@ impl SyncContext {
                 TopicPart::Profiles | TopicPart::Rest => history.max(evicted),
             }),
         }
+    }
+
+    /// New events that are older than this are refused. Stored ones are still offered.
+    fn accepted_since(&self, topic: &TopicName) -> u64 {
+        // A replica needs all that the relay has accepted at any time.
+        if self.start.max_past_s == 0 || self.replica_services(topic).is_some() {
+            return 0;
+        }
+        unix_now().saturating_sub(self.start.max_past_s)
     }
 
     /// The window and the spans of one reconciliation. Events before the window are offered, but not fetched.

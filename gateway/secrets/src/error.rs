@@ -41,6 +41,8 @@ pub enum SecretsError {
         index.display()
     )]
     Lost { name: String, index: PathBuf },
+    #[error("its secrets were in the keyring, which no longer has them")]
+    GoneFromKeyring,
     #[error(
         "secrets.store: {reason}. Unlock the keyring or start its service, or set secrets.store to \
          \"file\""
@@ -71,6 +73,7 @@ impl SecretsError {
             | Self::KeyFile { .. }
             | Self::Ended(_)
             | Self::Lost { .. }
+            | Self::GoneFromKeyring
             | Self::KeyringChosen { .. }
             | Self::KeyringNeeded { .. }
             | Self::NotKept(_) => false,

@@ -142,7 +142,12 @@ pub(super) fn drop_own_key(own: &Source, given: Option<&Source>) -> Result<(), S
     if is_given || !private_file::exists(own.path())? {
         return Ok(());
     }
-    private_file::remove_name(own.path())
+
+    private_file::remove_name(own.path())?;
+    tracing::warn!(
+        "deleted {own}; earlier backups need a copy of it unless they were made --with-key, so make a new one"
+    );
+    Ok(())
 }
 
 /// Creates the gateway's own key beside the file. It only protects against a copy of

@@ -46,7 +46,8 @@ use index::Index;
 use keyring::Keyring;
 use plan::{Found, Plan};
 pub use probe::{
-    Probed, key_file, probe, probe_backup, probe_next_start, probe_open, watched_files,
+    Probed, key_file, probe, probe_backup, probe_backup_in_keyring, probe_next_start, probe_open,
+    watched_files,
 };
 use worker::Worker;
 

@@ -65,6 +65,10 @@ pub(super) async fn to_file(
     clear(keyring).await;
     let moved = pluralize(count as u64, "secret", "secrets");
     tracing::info!("{moved} moved from the keyring to {}", file::FILE);
+    tracing::warn!(
+        "earlier backups have no secrets now unless they were made --with-key; make a new one, and save the key of {}",
+        file::FILE
+    );
     Ok(())
 }
 

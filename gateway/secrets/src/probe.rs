@@ -64,6 +64,24 @@ pub fn probe_backup(
     SecretFile::check(folder, &own, Source::given(config, credentials().as_deref())).map(drop)
 }
 
+/// Checks that the keyring still has the secrets of the backup in `folder`, if that only lists them.
+///
+/// # Errors
+/// When the next start would fail.
+pub async fn probe_backup_in_keyring(
+    config: &SecretsConfig,
+    folder: &Path,
+) -> Result<(), SecretsError> {
+    let opening = Opening::new(config, folder, credentials().as_deref());
+    match opening.plan()? {
+        Plan::Keyring | Plan::FromKeyringToFile => match opening.ask_keyring(Keyring::open).await {
+            Err(SecretsError::Lost { .. }) => Err(SecretsError::GoneFromKeyring),
+            asked => asked,
+        },
+        _ => Ok(()),
+    }
+}
+
 /// Checks the files with which the next start finds the secrets that a running gateway has at `location`. Does not
 /// ask the keyring, which might ask the user. Blocks.
 ///

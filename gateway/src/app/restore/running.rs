@@ -3,7 +3,10 @@
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{Prepared, RestoreError, RestoreOptions, Restored, prepare};
@@ -55,6 +58,7 @@ pub fn prepare_for_restart(
 ) -> Result<Prepared, RestoreError> {
     let backup = prepare(data_dir, file, options, progress)?;
     secrets::probe_backup(secrets, &backup.unpacked.0, data_dir)?;
+    Handle::current().block_on(secrets::probe_backup_in_keyring(secrets, &backup.unpacked.0))?;
     Ok(backup)
 }
 

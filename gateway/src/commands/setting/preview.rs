@@ -164,6 +164,20 @@ fn effect_of(key: &str, before: &Config, after: &Config) -> Option<String> {
         "secrets.store" if after.secrets.store == StoreChoice::Memory => {
             "each start has a new endpoint id, and none of the private topics' secrets"
         }
+        "secrets.store" if before.secrets.store == StoreChoice::Memory => return None,
+        "secrets.store" if after.secrets.store == StoreChoice::Keyring => {
+            "if the secrets are in the file, the next start moves them and deletes secrets.key, which earlier backups \
+             need; save that key first, or make a new backup afterwards"
+        }
+        "secrets.store" if after.secrets.store == StoreChoice::File => {
+            "if the secrets are in the keyring, the next start deletes them there, where earlier backups need them \
+             unless they were made --with-key; afterwards, make a new backup and save the new secrets.key"
+        }
+        "secrets.key_file" if before.secrets.key_file.as_os_str().is_empty() => {
+            "the next start encrypts the secrets with this key and deletes secrets.key, which earlier backups need; \
+             save that key first, or make a new backup afterwards"
+        }
+        "secrets.key_file" => "the next start fails unless it gets the same key as before",
         "storage.max_refusals" if after.storage.max_refusals < before.storage.max_refusals => {
             "the next start deletes the recorded refusals beyond that"
         }

@@ -45,6 +45,8 @@ const TRIES: usize = 5;
 const MAX_BYTES: u64 = 4 << 20;
 
 const EMPTIED: &str = "the configuration file has become empty; if you want the defaults, run `nostr-gateway config reload`";
+const DELETED: &str = "the configuration file is gone; put it back, or if you want the defaults, create an empty one \
+                       and run `nostr-gateway config reload`";
 
 /// Reloads the configuration, on command and when the file changes.
 pub struct Reload {
@@ -194,9 +196,14 @@ impl Reload {
         self.state.lock().clone()
     }
 
-    /// Why the file must not be edited now: the edit would apply the defaults along with it.
-    pub fn emptied(&self) -> Option<&'static str> {
-        self.state.lock().errors.iter().any(|error| error == EMPTIED).then_some(EMPTIED)
+    /// Why the file must not be edited now: it has lost the settings in effect, so an edit would apply the defaults.
+    pub async fn refusal_of_edit(&self) -> Option<&'static str> {
+        let path = self.sources().path().filter(|_| self.had_text.load(Ordering::Relaxed))?;
+        let look = move || match path.try_exists() {
+            Ok(false) => Some(DELETED),
+            _ => Content::of(&path).is_blank().then_some(EMPTIED),
+        };
+        tasks::blocking(look).await.ok()?
     }
 
     pub fn in_effect(&self) -> Arc<Config> {

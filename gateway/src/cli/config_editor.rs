@@ -7,6 +7,7 @@ use crate::{
     app::Reloaded,
     audit::{Actor, Audit},
     commands::{
+        CommandError,
         config_file::{ConfigSources, GatewaySources, not_applied},
         status::ConfigReload,
     },
@@ -20,14 +21,19 @@ pub(super) struct ConfigEditor {
     pub sources: Sources,
     /// Whether a running gateway reads the file.
     pub is_live: bool,
+    /// Why that gateway's file must not be edited now.
+    refusal: Option<String>,
 }
 
 impl ConfigEditor {
     /// Finds the file, and warns if a change would also apply to another gateway.
     pub fn open(global: &GlobalArgs) -> Outcome<Self> {
         let editor = Self::find(global)?;
-        let data_dir = &editor.session.data_dir;
+        if let Some(why) = &editor.refusal {
+            return Err(Failure::Refused(CommandError::refused(why)));
+        }
 
+        let data_dir = &editor.session.data_dir;
         let file = editor.sources.path();
         let last = editor.as_it_ran().path();
         if let Some(last) = last.filter(|last| Some(last) != file.as_ref()) {
@@ -55,9 +61,14 @@ impl ConfigEditor {
         let session = Session::connect_as(global)?;
         let own = global.sources(Overrides::default());
         if !session.runtime().block_on(session.is_answering()) {
-            return Ok(Self { session, sources: global.edited_sources(), is_live: false });
+            return Ok(Self {
+                session,
+                sources: global.edited_sources(),
+                is_live: false,
+                refusal: None,
+            });
         }
-        let GatewaySources { file, flags, variables } = session.ask(&ConfigSources {})?;
+        let GatewaySources { file, flags, variables, refusal } = session.ask(&ConfigSources {})?;
         let is_same = own.path().zip(file.as_deref()).is_some_and(|(a, b)| is_same_file(&a, b));
         // A gateway of another user must not choose which file root writes.
         let may_choose =
@@ -65,14 +76,14 @@ impl ConfigEditor {
         if !is_same && !may_choose {
             let read = file.as_deref().map_or("no file".into(), Path::to_string_lossy);
             eprintln!("warning: the running gateway reads {read}; to change that, use --config");
-            return Ok(Self { session, sources: own, is_live: false });
+            return Ok(Self { session, sources: own, is_live: false, refusal: None });
         }
         let environment =
             variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         let data_dir = Some(session.data_dir.clone());
         let file = if is_same { own.path() } else { file };
         let sources = Sources { file, data_dir, flags, environment, ..own };
-        Ok(Self { session, sources, is_live: true })
+        Ok(Self { session, sources, is_live: true, refusal })
     }
 
     /// Records a change of the file, and has the running gateway apply it.

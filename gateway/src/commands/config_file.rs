@@ -32,6 +32,9 @@ pub struct GatewaySources {
     pub file: Option<PathBuf>,
     pub flags: Flags,
     pub variables: Vec<(String, String)>,
+    /// Why the file must not be edited now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }
 
 impl Command for ConfigSources {
@@ -39,9 +42,11 @@ impl Command for ConfigSources {
     type Reply = GatewaySources;
 
     async fn run(&self, gateway: &Context) -> Result<GatewaySources, CommandError> {
-        let sources = gateway.running()?.reload.current_sources();
+        let reload = &gateway.running()?.reload;
+        let sources = reload.current_sources();
         let file = sources.path().map(std::path::absolute).transpose()?;
-        Ok(GatewaySources { file, variables: sources.variables(), flags: sources.flags })
+        let refusal = reload.refusal_of_edit().await.map(str::to_owned);
+        Ok(GatewaySources { file, variables: sources.variables(), flags: sources.flags, refusal })
     }
 
     fn audit(&self, _: Option<&GatewaySources>) -> Audited {
@@ -55,7 +60,7 @@ pub(super) async fn change<T: Send + 'static>(
     edit: impl FnOnce(&Sources) -> Result<T, CommandError> + Send + 'static,
 ) -> Result<T, CommandError> {
     let reload = &gateway.running()?.reload;
-    if let Some(why) = reload.emptied() {
+    if let Some(why) = reload.refusal_of_edit().await {
         return Err(CommandError::refused(why));
     }
 

@@ -118,6 +118,9 @@ impl Merge<'_> {
             };
             unconfirmed = gossip::after_restore(topics.clone(), secrets.restored, previous).await?;
         }
+        if is_later_state {
+            leave_names_made_private(&*topics, &previous_topics).await?;
+        }
         // `joined` has the public topics. `keep_left_topics` reads it, and saves which private topics were left. So the
         // topics are loaded before and after that step.
         rejoin(self.core).await?;
@@ -216,6 +219,19 @@ impl Merge<'_> {
         }
         Ok(())
     }
+}
+
+/// Leaves the backup's public topics whose names have become private since, because clients still publish under them.
+async fn leave_names_made_private(
+    topics: &dyn TopicStore,
+    previous: &[SavedPrivateTopic],
+) -> Result<(), StoreError> {
+    for topic in topics.load().await? {
+        if !topic.private && previous.iter().any(|private| private.name == topic.name) {
+            topics.forget(topic.name).await?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
+use futures_util::future::BoxFuture;
 use netwatch::interfaces::State;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,10 @@ use tokio::sync::{Mutex, mpsc};
 
 use crate::{
     filesystem,
+    pipeline::{
+        StoreError,
+        problems::{Problem, ProblemCode, ProblemSource},
+    },
     protocol::is_global,
     relay::{self, MissingAddresses, PhonePort, PhoneSocket},
     tasks,
@@ -134,6 +139,19 @@ impl Phone {
             }
         });
         saved.await?.with_context(|| format!("cannot change {}", self.marker.display()))
+    }
+}
+
+impl ProblemSource for Phone {
+    fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
+        let problem = |why: &String| {
+            let effect = format!(
+                "phones cannot connect, because the start could not open their port: {why}"
+            );
+            Problem::new(ProblemCode::PhonePortClosed, "", effect)
+                .remedy("once the port is free, open it", "phone on")
+        };
+        Box::pin(async move { Ok(Vec::from_iter(self.port.lock().await.1.as_ref().map(problem))) })
     }
 }
 

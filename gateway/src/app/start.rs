@@ -96,6 +96,7 @@ impl App {
         let secrets =
             SecretsMonitor::new(data_dir.path().into(), startup.secrets.location(), reload.clone());
         let daily_backups = Arc::new(DailyBackups::default());
+        let phone = Arc::new(ports.phone);
         let problems = startup.watch_problems(
             &gossip,
             [
@@ -108,6 +109,7 @@ impl App {
                 Arc::new(secrets.clone()),
                 Arc::new(ports.missing_addresses),
                 Arc::new(ports.tls_health),
+                phone.clone(),
             ],
         );
         let gateway = startup.gateway(Running {
@@ -126,7 +128,7 @@ impl App {
             ways,
             sites,
             secrets,
-            phone: ports.phone,
+            phone,
             proxy_listen: banner.proxy.clone(),
             has_tls: !config.tls.listen.is_empty(),
             restores,

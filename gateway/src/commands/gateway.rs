@@ -57,7 +57,7 @@ pub struct Running {
     pub discovery: DiscoveryConfig,
     pub secrets: SecretsMonitor,
     pub sites: Sites,
-    pub phone: Phone,
+    pub phone: Arc<Phone>,
     /// Whether `tls.listen` has addresses.
     pub has_tls: bool,
     pub proxy_listen: Vec<std::net::SocketAddr>,

@@ -74,6 +74,8 @@ codes! {
     TlsFailing = "tls_failing", Serious;
     /// The certificate in `tls.certificate` is about to expire.
     CertificateExpiring = "certificate_expiring", Warning;
+    /// The port for phones is turned on, but the start could not open it.
+    PhonePortClosed = "phone_port_closed", Serious;
     /// Clients have come through a tunnel to the port for local programs.
     TunnelDetected = "tunnel_detected", Warning;
     /// Listed keys can read each other's drafts and wallets.

@@ -17,7 +17,7 @@ impl Startup<'_> {
     pub(super) fn watch_problems(
         &self,
         gossip: &Arc<Gossip>,
-        sources: [Arc<dyn ProblemSource>; 9],
+        sources: [Arc<dyn ProblemSource>; 10],
     ) -> Arc<Problems> {
         let GatewayCore { store, plugins, relays, rights, private, .. } = self.local.clone();
         let clock = Arc::new(ClockMonitor::default());

@@ -119,6 +119,15 @@ impl EventWriter for MemoryLog {
         Ok(())
     }
 
+    fn keep_private(
+        &self,
+        _: nostr_gateway_protocol::VerifiedEvent,
+        _: nostr_gateway_pipeline::Placement,
+        done: nostr_gateway_pipeline::Committed,
+    ) {
+        done(Ok(()));
+    }
+
     fn record_unconfirmed(&self, _: EventId, _: TopicName, _: PeerId) {}
 
     fn presence(&self, event: &Event, topics: &[TopicName]) -> Result<Presence, StoreError> {

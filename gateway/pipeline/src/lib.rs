@@ -99,8 +99,9 @@ pub use traits::{
     store::{
         error::StoreError,
         events::{
-            Count, DiscardReason, EphemeralEvent, EventReader, EventWriter, IdSet, LogEntry,
-            Presence, Removal, Scope, Seq, Span, Tombstone, TopicIds, Write, WriteOutcome,
+            Committed, Count, DiscardReason, EphemeralEvent, EventReader, EventWriter, IdSet,
+            LogEntry, Presence, Removal, Scope, Seq, Span, Tombstone, TopicIds, Write,
+            WriteOutcome,
         },
         follows::{FollowStore, SavedGroup},
         kv::{KvChange, KvPair, KvStore, Namespace},

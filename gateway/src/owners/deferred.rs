@@ -10,7 +10,7 @@ use crate::{
     clock::unix_now,
     pipeline::{
         Audience, DeferredSharing, LocalReason, Origin, Outcome, Placement, StoreError, Target,
-        event::refusals::Cause,
+        event::refusals::Cause, placement::PRIVATE_COPY_WAIT,
     },
     protocol::EventId,
     store::{
@@ -21,9 +21,7 @@ use crate::{
 
 /// A cache shows itself within this time, because it also writes old events.
 const NEW_AUTHOR_WAIT: Duration = Duration::from_secs(5);
-/// Time for a client to open another connection, authenticate, and send the copy for a private topic.
-const PRIVATE_COPY_WAIT: Duration = Duration::from_secs(2);
-/// The same for an ephemeral event, which waits in memory, and is soon worthless.
+/// Like [`PRIVATE_COPY_WAIT`] for an ephemeral event, which waits in memory, and is soon worthless.
 pub(super) const EPHEMERAL_WAIT: Duration = Duration::from_millis(500);
 /// Changes in this time are handled together.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,7 +1,10 @@
 //! Stores or deletes held events, when the operator or a plugin's job has decided.
 
+use std::time::Duration;
+
 use nostr_gateway_protocol::{EventId, Prefix, Reason, VerifiedEvent};
-use nostr_gateway_sys::clock::unix_now;
+use nostr_gateway_sys::clock::{since_epoch, unix_now};
+use tokio::time::sleep;
 
 use super::{Candidate, Ingest};
 use crate::{
@@ -9,6 +12,7 @@ use crate::{
     Target,
     budget::Admission,
     event::refusals::{Cause, Grounds, Subject},
+    placement::PRIVATE_COPY_WAIT,
     refetch::retry::{Discard, StreamRetry},
     sending::Rejected,
     traits::store::review::JobVerdict,
@@ -41,7 +45,7 @@ impl Ingest {
         namespace: &str,
         verdict: JobVerdict,
     ) -> Result<(), StoreError> {
-        let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(()) };
+        let Some(held) = after_private_copy(queue, id).await? else { return Ok(()) };
         if let JobVerdict::Reject(reason) = verdict {
             let plugin = Namespace::parse(namespace).plugin;
             return self.reject_for_job(queue, held, plugin, reason).await;
@@ -145,4 +149,22 @@ impl Ingest {
         }
         Ok(is_dismissed)
     }
+}
+
+/// Reads a held event once its client has had the time to send it to a private topic, which changes its placement.
+async fn after_private_copy(
+    queue: &dyn ReviewQueue,
+    id: EventId,
+) -> Result<Option<PendingReview>, StoreError> {
+    let Some(held) = queue.pending(Some(id)).await?.pop() else { return Ok(None) };
+
+    // The time of its arrival is rounded down.
+    let age = since_epoch().saturating_sub(Duration::from_secs(held.received_at + 1));
+    let awaits_copy = held.waiting.as_ref().is_some_and(|waiting| waiting.awaits_private_copy);
+    if !awaits_copy || age >= PRIVATE_COPY_WAIT {
+        return Ok(Some(held));
+    }
+
+    sleep(PRIVATE_COPY_WAIT.saturating_sub(age)).await;
+    Ok(queue.pending(Some(id)).await?.pop())
 }

@@ -63,6 +63,15 @@ impl EventWriter for Slow {
         Ok(())
     }
 
+    fn keep_private(
+        &self,
+        _: nostr_gateway_protocol::VerifiedEvent,
+        _: crate::Placement,
+        done: crate::Committed,
+    ) {
+        done(Ok(()));
+    }
+
     fn record_unconfirmed(&self, _: EventId, _: TopicName, _: PeerId) {}
 
     fn presence(&self, event: &Event, _topics: &[TopicName]) -> Result<Presence, StoreError> {

@@ -1,9 +1,14 @@
 //! Decides whether the sharing of an event is deferred, and what ends that.
 
+use std::time::Duration;
+
 use nostr_gateway_protocol::{TopicName, kinds};
 
 use super::{Placing, WAITING};
 use crate::{Audience, LocalReason, Placement, SharingRule, Target};
+
+/// Time for a client to open another connection, authenticate, and send the copy for a private topic.
+pub const PRIVATE_COPY_WAIT: Duration = Duration::from_secs(2);
 
 /// The sharing of an event that stays local first: its client may prove to be a cache or send the same event to a
 /// private topic, or it may answer a private event. Unrelated to a plugin's [`crate::Decision::Hold`].

@@ -26,7 +26,7 @@ use super::{
 };
 
 pub(crate) use copies::refusal as refusal_of_copy;
-pub use deferral::{Awaited, DeferredSharing};
+pub use deferral::{Awaited, DeferredSharing, PRIVATE_COPY_WAIT};
 pub(crate) use rooms::redirect;
 
 const WAITING: Audience = Audience::Local(LocalReason::Waiting);
@@ -101,7 +101,7 @@ fn makes_answers_private(target: &Placement) -> bool {
 }
 
 /// Whether some clients must not learn of this event by an answer.
-fn is_secret(target: &Placement, private: &PrivateTopics) -> bool {
+pub(crate) fn is_secret(target: &Placement, private: &PrivateTopics) -> bool {
     makes_answers_private(target) && private.audience_for_clients(target) != Audience::Public
 }
 

@@ -1,5 +1,5 @@
-//! The table `removed_private`: where private events were that are no longer stored. Without it, an answer to
-//! a deleted or evicted event, a new version of it, or the event itself would be public on `/`.
+//! The table `removed_private`: where private events were, or were meant to go, that are not stored. Without it, an
+//! answer to a deleted, evicted, held or rejected event, a new version of it, or the event itself would be public on `/`.
 
 use nostr_gateway_pipeline::{Audience, DiscardReason, Placement};
 use nostr_gateway_protocol::{Event, EventId, PublicKey, kinds};
@@ -17,6 +17,21 @@ pub(crate) fn address_key(author: &PublicKey, kind: u16, identifier: &str) -> Ev
     EventId(Sha256::digest(format!("{kind}:{author}:{identifier}")).into())
 }
 
+/// The address under which an event is recorded. That of a list or profile can be guessed, so naming it reveals nothing.
+fn address_of(event: &Event) -> Option<EventId> {
+    let identifier = event.identifier().filter(|_| !kinds::is_list_or_profile(event.kind))?;
+    Some(address_key(&event.pubkey, event.kind, identifier))
+}
+
+/// Records a private event that has not entered the store.
+pub(crate) fn add_unstored(
+    connection: &Connection,
+    event: &Event,
+    placement: &Placement,
+) -> rusqlite::Result<()> {
+    add_keys(connection, address_of(event).into_iter().chain([event.id]), placement)
+}
+
 /// Records a stored event that is about to be removed.
 pub(crate) fn add(
     connection: &Connection,
@@ -25,10 +40,7 @@ pub(crate) fn add(
     why: DiscardReason,
 ) -> rusqlite::Result<()> {
     // The new version decides for the address of a replaced event.
-    let address = event
-        .identifier()
-        .filter(|_| why != DiscardReason::Superseded && !kinds::is_list_or_profile(event.kind))
-        .map(|identifier| address_key(&event.pubkey, event.kind, identifier));
+    let address = address_of(event).filter(|_| why != DiscardReason::Superseded);
     let is_private =
         matches!(audience::of_row(connection, row)?, Audience::Private | Audience::Isolated)
             || deferred_sharing::awaits_target(connection, row)?;

@@ -37,6 +37,7 @@ impl Store {
         // A copy from a client or a relay does not make a private event public, whichever replica has that.
         let is_from_relay = matches!(origin, Origin::Upstream { .. });
         let may_be_at_replica = (origin.is_explicit() || is_from_relay) && self.is_replica();
+        let may_copy_private = is_from_relay && self.has_private_events();
         // Any gateway may have direct messages. This hot path looks for nothing else.
         let may_be_stored = |id: &EventId| memory.ids.may_contain(prefix(&id.0));
         let mut named_ids = Vec::new();
@@ -50,6 +51,7 @@ impl Store {
         if !may_be_private
             && named_ids.is_empty()
             && !may_be_at_replica
+            && !may_copy_private
             && !affects
             && !may_be_stored(&event.id)
         {
@@ -63,6 +65,9 @@ impl Store {
             }
             for id in &named_ids {
                 related.answered.extend(direct_message(&snapshot, id)?);
+            }
+            if may_copy_private && related.present.is_none() {
+                related.present = removed_private::find(&snapshot, &event.id)?;
             }
             if may_be_private {
                 if related.present.is_none() {
@@ -166,7 +171,7 @@ fn hinted_topics(
     Ok(topics)
 }
 
-/// Where the last version of an article or the like is, if it is private, and was removed or is at another replica.
+/// Where the last version of an article or the like is, if it is private, and is removed, held or at another replica.
 fn unstored_private_version(
     connection: &Connection,
     event: &Event,
@@ -184,7 +189,18 @@ fn unstored_private_version(
             removed_private::find(connection, &key)
         }
         Some(&row) if audience::of_row(connection, row)?.is_private() => Ok(None),
-        Some(&row) => private_events::find_newer(connection, &key, row),
+        Some(&row) => {
+            match review_queue::private_version(connection, &event.pubkey, event.kind, identifier)?
+            {
+                Some(held)
+                    if held.event.created_at
+                        > event_rows::read_event(connection, row)?.created_at =>
+                {
+                    Ok(Some(held.placement))
+                }
+                _ => private_events::find_newer(connection, &key, row),
+            }
+        }
     }
 }
 

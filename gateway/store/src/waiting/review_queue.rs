@@ -6,7 +6,7 @@ use nostr_gateway_pipeline::{
     refetch::retry::StreamRetry,
     traits::store::review::{PendingReview, Queued, ReviewQueue, Waiting},
 };
-use nostr_gateway_protocol::{Event, EventId, Filter};
+use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{
@@ -112,7 +112,7 @@ fn remove_unstored(connection: &Connection, id: &EventId) -> rusqlite::Result<Op
         return Ok(None);
     };
     if placement.audience == Audience::Private && !placement.is_from_relay {
-        removed_private::add_keys(connection, [*id], &placement)?;
+        removed_private::add_unstored(connection, &event, &placement)?;
     }
     Ok(Some(event))
 }
@@ -248,6 +248,36 @@ pub(crate) fn placement_of(
     let sql =
         "SELECT audience, writer, topics, origin, json ->> 'kind' FROM review_queue WHERE id = ?1";
     connection.prepare_cached(sql)?.query_row([id.0], |row| placement(row, row.get(4)?)).optional()
+}
+
+/// An author's event in the queue that is a secret of private topics.
+pub(crate) fn private_event(
+    connection: &Connection,
+    author: &PublicKey,
+    id: &EventId,
+) -> rusqlite::Result<Option<PendingReview>> {
+    let sql = "SELECT * FROM review_queue WHERE id = ?1 AND pubkey = ?2 AND audience = ?3";
+    connection.prepare_cached(sql)?.query_row((id.0, author.0, audience::PRIVATE), read).optional()
+}
+
+/// Like [`private_event`], for the newest such version of an address.
+pub(crate) fn private_version(
+    connection: &Connection,
+    author: &PublicKey,
+    kind: u16,
+    identifier: &str,
+) -> rusqlite::Result<Option<PendingReview>> {
+    let mut select = connection.prepare_cached(
+        "SELECT * FROM review_queue WHERE pubkey = ?1 AND audience = ?2 AND json ->> 'kind' = ?3 \
+         ORDER BY json ->> 'created_at' DESC",
+    )?;
+    for held in select.query_map((author.0, audience::PRIVATE, kind), read)? {
+        let held = held?;
+        if held.event.identifier() == Some(identifier) {
+            return Ok(Some(held));
+        }
+    }
+    Ok(None)
 }
 
 fn placement(row: &Row<'_>, kind: u16) -> rusqlite::Result<Placement> {

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use nostr_gateway_pipeline::{
-    Budgets, EventWriter, Origin, PeerId, Placement, Presence, Related, Removal, Seq, StoreError,
-    Viewer, Write,
+    Budgets, Committed, EventWriter, Origin, PeerId, Placement, Presence, Related, Removal, Seq,
+    StoreError, Viewer, Write,
     budget::{Class, Pool},
     refetch::retry::{Discard, Retries},
     sending::Rejected,
@@ -12,11 +12,13 @@ use nostr_gateway_pipeline::{
 };
 use nostr_gateway_protocol::{Event, EventId, TopicName, VerifiedEvent};
 use nostr_gateway_sys::clock::unix_now;
+use rusqlite::Connection;
 
-use super::queue::WriteCommand;
+use super::{queue::WriteCommand, withheld_private};
 use crate::{
     Store,
     events::discarded::{self, Refused},
+    memory::topic_versions::ChangeTracker,
     read,
     tag_index::TagIndex,
     write,
@@ -116,6 +118,16 @@ impl EventWriter for Store {
 
     fn hold_for_review(&self, review: PendingReview, done: Queued) {
         self.queue_review(review, done);
+    }
+
+    fn keep_private(&self, event: VerifiedEvent, placement: Placement, done: Committed) {
+        self.memory.note_audience(placement.audience);
+        let record = move |connection: &Connection, changed: &ChangeTracker| {
+            withheld_private::record(connection, changed, &event, &placement).map(|()| 0)
+        };
+        // If the store is closed, the submitter sees that the answer was dropped.
+        let done = Box::new(|result: Result<u64, StoreError>| done(result.map(drop)));
+        let _ = self.writes.send(WriteCommand::Run(Box::new(record), done));
     }
 
     fn record_unconfirmed(&self, id: EventId, topic: TopicName, peer: PeerId) {

@@ -16,4 +16,5 @@ pub(super) mod tombstones;
 pub(super) mod wal_batch;
 pub(super) mod wal_file;
 pub(super) mod wal_sync;
+mod withheld_private;
 pub(super) mod writer;

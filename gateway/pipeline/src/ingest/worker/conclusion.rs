@@ -13,7 +13,7 @@ use crate::{
         refusals::{Cause, Grounds},
     },
     ingest::answer::Answer,
-    placement::{PluginChoice, WayIn},
+    placement::{self, PluginChoice, WayIn},
     refetch::retry::Discard,
     sending::Rejected,
     traits::store::review::{FROM_REMOVED_MEMBER, Waiting},
@@ -55,7 +55,7 @@ pub(super) fn conclude(
         decision.map_or(Ok(()), |decision| apply(&mut deciding, decision, false, policy))
     });
     if let Err(refused) = applied {
-        return deciding.answer(refused);
+        return refuse(deciding, refused, shared);
     }
     let origin = &deciding.way.origin;
     let private = &shared.routing.private;
@@ -77,6 +77,28 @@ pub(super) fn conclude(
         }
         _ => accept(deciding, effects, shared),
     }
+}
+
+/// Answers with a refusal. A client that has meant the event for a private topic may also send it to `/`, so the
+/// answer waits until the store knows that.
+fn refuse(deciding: PendingDecision, refused: Answer, shared: &Shared) {
+    if deciding.way.origin.viewer().is_none() || !is_secret(&deciding, shared) {
+        return deciding.answer(refused);
+    }
+
+    let (event, placement) = (deciding.event.clone(), deciding.placed.placement.clone());
+    let done = move |recorded: Result<(), _>| {
+        deciding.answer(recorded.map_or_else(write_failure, |()| refused));
+    };
+    shared.writer.keep_private(event, placement, Box::new(done));
+}
+
+/// Whether storing the event would make it a secret of private topics.
+fn is_secret(deciding: &PendingDecision, shared: &Shared) -> bool {
+    let placement = &deciding.placed.placement;
+    placement.audience == Audience::Private
+        && !deciding.is_ephemeral()
+        && placement::is_secret(placement, &shared.routing.private)
 }
 
 /// Asks the plugins that get only public events. They get a deferred event when it is shared.
@@ -176,6 +198,13 @@ fn hold_for_review(
         if is_for_job { "held for a check" } else { "held for review" },
         &reason,
     );
+
+    // The answer follows the later write into the queue, and so this one, too.
+    if is_secret(&deciding, shared) {
+        let (event, placement) = (deciding.event.clone(), deciding.placed.placement.clone());
+        shared.writer.keep_private(event, placement, Box::new(drop));
+    }
+
     let PendingDecision { event, way, account, placed, reply, permits, .. } = deciding;
     let writer = shared.writer.clone();
     // Without a record, the copy of another member is still fetched.
@@ -184,6 +213,7 @@ fn hold_for_review(
         HeldBy::Plugin => discard_of(&way, DiscardReason::Held, grounds.plugin.clone()),
     };
     let mut placement = placed.placement;
+    let awaits_private_copy = placement.audience == Audience::Local(LocalReason::Waiting);
     // An approved event is shared at once, so the queue gets the placement that would follow the deferral.
     if let Some(deferred) = placed.deferred {
         (placement.audience, placement.topics) = match deferred.then {
@@ -196,7 +226,12 @@ fn hold_for_review(
     }
     let (origin, received_at) = (way.origin.log_name(), way.received_at);
     let source = Waiting::source_of(&event, &way.origin);
-    let waiting = (!waiting.jobs.is_empty()).then_some(Waiting { account, source, ..waiting });
+    let waiting = (!waiting.jobs.is_empty()).then_some(Waiting {
+        account,
+        source,
+        awaits_private_copy,
+        ..waiting
+    });
     let review = PendingReview {
         is_trusted: way.origin.is_trusted(),
         event: Event::clone(&event),

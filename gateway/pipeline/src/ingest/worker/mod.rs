@@ -22,14 +22,14 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
-use nostr_gateway_protocol::{Event, Reason, VerifiedEvent, Verifier, kinds};
+use nostr_gateway_protocol::{Event, Reason, TopicName, VerifiedEvent, Verifier, kinds};
 use tokio::sync::{Semaphore, broadcast};
 
 use super::{
     answer::Answer, in_flight::IngestPermits, recent_ephemeral::RecentEphemeral, reply::Reply,
 };
 use crate::{
-    Budgets, Context, Decision, Direction, DiscardReason, EphemeralEvent, EventWriter,
+    Audience, Budgets, Context, Decision, Direction, DiscardReason, EphemeralEvent, EventWriter,
     ExternalAnswer, Moderation, Policy, PolicyStep, PolicyWorker, Presence, Related, Routing,
     Target,
     budget::Account,
@@ -182,7 +182,18 @@ impl PendingDecision {
         // Plugins hide a copy as those of the first replica did.
         let WayIn { origin, target, received_at, .. } = &self.way;
         let origin = target.copy().map_or(origin, |copy| &copy.origin);
-        Context { direction, origin, topics: &self.placed.wanted.topics, received_at: *received_at }
+        Context { direction, origin, topics: self.topics_for_plugins(), received_at: *received_at }
+    }
+
+    /// A copy of a private event that is not stored goes where that event was meant to go, so the plugins of those
+    /// topics decide. Otherwise see [`Placed::wanted`].
+    fn topics_for_plugins(&self) -> &[TopicName] {
+        let Placed { placement, wanted, .. } = &self.placed;
+        let returns_to_private_topics = self.presence == Presence::Unknown
+            && !self.conceal_presence
+            && self.related.present.is_some()
+            && placement.audience == Audience::Private;
+        if returns_to_private_topics { &placement.topics } else { &wanted.topics }
     }
 
     /// Places the event again, with what plugins have said.

@@ -55,6 +55,15 @@ impl EventWriter for Quick {
         Ok(())
     }
 
+    fn keep_private(
+        &self,
+        _: nostr_gateway_protocol::VerifiedEvent,
+        _: crate::Placement,
+        done: crate::Committed,
+    ) {
+        done(Ok(()));
+    }
+
     fn record_unconfirmed(&self, _: EventId, _: TopicName, _: PeerId) {}
 
     fn presence(&self, _: &Event, _: &[TopicName]) -> Result<Presence, StoreError> {

@@ -201,6 +201,9 @@ pub enum Removal {
     Events(Vec<EventId>),
 }
 
+/// Called after the commit of a change.
+pub type Committed = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+
 /// The write side of the store. All methods block; only worker threads call them.
 pub trait EventWriter: Send + Sync + 'static {
     /// Looks up an event, which need not be verified yet, among stored events and tombstones. For a stored
@@ -276,6 +279,10 @@ pub trait EventWriter: Send + Sync + 'static {
         drop(review);
         done(Ok(false));
     }
+
+    /// Records where a private event was meant to go that a plugin has held or rejected. Its copies, its versions and
+    /// the answers to it then stay private. A copy from `/` that is about to be shared is removed.
+    fn keep_private(&self, event: VerifiedEvent, placement: Placement, done: Committed);
 
     /// Records which peer has delivered an event to an unconfirmed topic, before the event is written.
     fn record_unconfirmed(&self, id: EventId, topic: TopicName, peer: PeerId);

@@ -43,6 +43,9 @@ pub struct Waiting {
     /// Each source has its share of the queue: see [`Self::source_of`].
     #[serde(default)]
     pub source: i64,
+    /// Its client may be about to send it to a private topic.
+    #[serde(default)]
+    pub awaits_private_copy: bool,
 }
 
 impl Waiting {

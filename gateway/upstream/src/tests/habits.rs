@@ -3,14 +3,18 @@
 
 use std::time::Duration;
 
+use nostr_gateway_pipeline::problems::{ProblemCode, ProblemSource};
 use nostr_gateway_protocol::Filter;
 use nostr_sdk::{Event, Keys};
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::{
     Gateway, Relay,
     context::{Thread, answer, bridge, complete},
-    events, new_notes, notes,
+    events,
+    evidence::truly_complete,
+    new_notes, notes,
     scripted::{Auth, Habits, Script},
     stream,
     sync::{down, sync_as, up},
@@ -192,6 +196,36 @@ async fn a_capped_history_of_a_single_second_is_reported() {
             matches!(result, Err(RelaySyncError::Truncated { seconds: 1 })),
             "{result:?} {counts}"
         );
+    }
+}
+
+/// The earlier notes are too old for the look-back, so the burst is all that the relay has for the missed time.
+#[tokio::test(start_paused = true)]
+async fn a_burst_while_a_stream_is_stopped_is_complete_or_reported() {
+    for (earlier, burst) in [(6, 40), (60, 40), (6, 20), (60, 20)] {
+        let row = format!("{earlier} notes, then {burst} in one second");
+        let gateway = Gateway::start().await;
+        let old = notes(earlier, events::now() - 3 * 86_400);
+        let relay = Relay::new(Script { max_limit: CAP, ..Script::default() }, &old);
+        let streams = [stream("s", &relay, json!({}))];
+        gateway.apply(&streams).await;
+        truly_complete(&gateway, &old, &row).await;
+        gateway.apply(&[]).await;
+
+        sleep(Duration::from_secs(600)).await;
+        let keys = Keys::generate();
+        let at = events::now();
+        let new =
+            Vec::from_iter((0..burst).map(|n| events::event(&keys, 1, &n.to_string(), &[], at)));
+        new.iter().for_each(|note| relay.store(note));
+        sleep(Duration::from_secs(600)).await;
+        gateway.apply(&streams).await;
+        sleep(Duration::from_secs(600)).await;
+
+        let problems = gateway.streams.problems().await.unwrap();
+        let is_reported = problems.iter().any(|one| one.code == ProblemCode::StreamIncomplete);
+        assert_eq!(is_reported, new.len() > CAP, "{row}: {}", gateway.status("s"));
+        assert_eq!(gateway.count_stored(&new).await, new.len().min(CAP), "{row}");
     }
 }
 

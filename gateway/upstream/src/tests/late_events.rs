@@ -48,6 +48,34 @@ async fn a_reconnect_looks_back_six_hours_and_at_everything_monthly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_end_of_a_live_subscription_is_followed_by_a_look_back() {
+    let hang_up: fn(&Relay) = |relay| relay.hang_up();
+    let close: fn(&Relay) = |relay| relay.close_subscriptions("error: idle subscription");
+    // When the notes reach the relay after that end, in milliseconds, and how soon they are fetched.
+    for (name, end, delay_ms, within_s) in [
+        ("closed connection", hang_up, 0, 300),
+        ("CLOSED", close, 0, 300),
+        ("CLOSED, notes just before the next subscription", close, 500, DAY_S + HOUR_S),
+    ] {
+        let gateway = Gateway::start().await;
+        let relay = Relay::new(Script::default(), &notes(10, events::now() - 30));
+        gateway.apply(&[stream("s", &relay, json!({}))]).await;
+        sleep(Duration::from_secs(120)).await;
+        assert_eq!(gateway.status("s")["relays"][0]["state"], "live", "{name}");
+
+        let late = [1, 3, 5].map(|hours| aged(&Keys::generate(), 1, &[], hours * HOUR_S));
+        end(&relay);
+        if delay_ms > 0 {
+            sleep(Duration::from_millis(delay_ms)).await;
+        }
+        late.iter().for_each(|note| relay.store(note));
+        sleep(Duration::from_secs(within_s)).await;
+        assert_eq!(gateway.count_stored(&late).await, late.len(), "{name}");
+        gateway.apply(&[]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn looking_back_stops_at_the_daily_limit_says_so_and_goes_on_the_next_day() {
     let gateway = Gateway::start().await;
     let mut all = notes(300, events::now() - HOUR_S);

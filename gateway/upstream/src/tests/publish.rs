@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use nostr_gateway_pipeline::{
     metrics::StreamOutcomeLabels,
+    problems::{ProblemCode, ProblemSource},
     sending::{DropCause, DropState},
 };
 use nostr_gateway_sys::clock;
@@ -394,4 +395,33 @@ async fn a_retried_event_waits_until_the_relay_has_accepted_it() {
     let relays = saved.all_relays().await.unwrap();
     assert_eq!(saved.account(&relays[0]).owed().next().await.unwrap().len(), 0);
     relay.has_exactly(&new).await;
+}
+
+/// The check after a first reconnect gets events from the relay. Its empty answers then look cut for some minutes.
+#[tokio::test(start_paused = true)]
+async fn lost_events_are_reported_however_many_the_relay_has_kept() {
+    for (reconnects, kept) in [(0, 0), (0, 1), (1, 0), (1, 1), (1, 3)] {
+        let row = format!("{kept} kept after {reconnects} reconnects");
+        let (gateway, relay) = (Gateway::start().await, Relay::empty());
+        gateway.apply(&[stream("s", &relay, json!({"direction": "up"}))]).await;
+        gateway.wait_for_relay("s", is_connected).await;
+        let sent = new_notes(3);
+        gateway.publish(&sent).await;
+        assert_eq!(relay.events_when_quiet(QUIET_PERIOD).await, 3, "{row}");
+        for _ in 0..reconnects {
+            relay.hang_up();
+            sleep(Duration::from_secs(60)).await;
+        }
+
+        sent[kept..].iter().for_each(|note| relay.delete(note));
+        relay.hang_up();
+        sleep(Duration::from_secs(600)).await;
+
+        let lost = gateway.streams.saved().store.dropped("s".into()).await.unwrap();
+        assert_eq!(lost.len(), sent.len() - kept, "{row}");
+        let problems = gateway.streams.problems().await.unwrap();
+        let is_reported = problems.iter().any(|one| one.code == ProblemCode::RelayLostEvents);
+        assert_eq!(is_reported, kept < sent.len(), "{row}");
+        gateway.apply(&[]).await;
+    }
 }

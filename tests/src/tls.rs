@@ -32,8 +32,16 @@ impl Certificate {
 
     /// One that expires at the beginning of this year.
     pub fn until(year: i32) -> Self {
-        let mut params =
-            CertificateParams::new(["127.0.0.1", "localhost"].map(String::from)).unwrap();
+        Self::new("localhost", year)
+    }
+
+    /// A valid one with this name in place of localhost.
+    pub fn for_name(name: &str) -> Self {
+        Self::new(name, 2_200)
+    }
+
+    fn new(name: &str, year: i32) -> Self {
+        let mut params = CertificateParams::new(["127.0.0.1", name].map(String::from)).unwrap();
         params.not_after = date_time_ymd(year, 1, 1);
         let key = KeyPair::generate().unwrap();
         let made = params.self_signed(&key).unwrap();

@@ -84,7 +84,10 @@ async fn a_tls_client_on_loopback_is_not_local() {
 #[tokio::test]
 async fn bad_files_are_reported_and_the_previous_certificate_stays() {
     let (first, second) = (Certificate::generate(), Certificate::generate());
-    let gateway = first.install(listening(0)).start().await;
+    let port = free_port();
+    // No certificate has the second name, which must not hinder a renewal.
+    let urls = format!("['wss://localhost:{port}', 'wss://proxy.localhost:{port}']");
+    let gateway = first.install(listening(port)).set("relay", "url", &urls).start().await;
     let url = tls::url(&gateway).unwrap();
     let mut client = RawClient::connect_tls(&url).await;
     let half = |text: &str| text[..text.len() / 2].to_owned();
@@ -92,6 +95,7 @@ async fn bad_files_are_reported_and_the_previous_certificate_stays() {
     for (files, why) in [
         (Certificate { key: first.key.clone(), ..second.clone() }, "the key does not match"),
         (Certificate::until(2_020), "the certificate expired on"),
+        (Certificate::for_name("other.example"), "is not for localhost"),
         (Certificate { pem: half(&second.pem), ..second.clone() }, "not a complete certificate"),
         (Certificate { key: half(&second.key), ..second.clone() }, "not a complete private key"),
     ] {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     GATEWAY,
+    page_forms::Browser,
     problems::support::{codes, listed, run},
     sharing::in_topic,
 };
@@ -259,15 +260,21 @@ async fn an_incompletely_written_file_is_ignored() {
     gateway.wait_for_stream("town", "removed", SOON, Value::is_null).await;
 }
 
-/// The defaults would publish what a route has kept private.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_emptied_file_applies_only_on_command() {
+/// Starts a gateway whose file routes notes to the private topic `diary`.
+async fn with_private_route() -> Gateway {
     let tables = "[[private_topic]]\nname = 'diary'\n\
                   [[route]]\nfilter = { kinds = [1] }\ntopics = ['diary']";
     let mut gateway = builder("A").table(tables).start().await;
     // The problem shows that the gateway watches the file, and has finished reading it.
     gateway.configure(|builder| builder.set("limits", "max_future_s", "901"));
     listed(&gateway, ProblemCode::RestartNeeded, "", "limits.max_future_s").await;
+    gateway
+}
+
+/// The defaults would publish what a route has kept private.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_file_applies_only_on_command() {
+    let gateway = with_private_route().await;
     let keys = Keys::generate();
     let mut client = RawClient::connect_as(&gateway.url(), &[&keys]).await;
 
@@ -284,6 +291,37 @@ async fn an_emptied_file_applies_only_on_command() {
     client.publish_accepted(&public).await;
     wait_for_event(&gateway, "global", &public).await;
     assert_eq!(in_topic(&gateway, "global").await, events::ids([&public]));
+}
+
+/// An edit would write a file with one setting, and so end the route.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_or_deleted_file_is_not_edited() {
+    let by_command = ["config", "set", "relay.name", "Home"];
+    let by_page = json!({"command": "config_set", "key": "relay.page_pictures", "value": "true"});
+    for (left, why) in [(Some(""), "has become empty"), (None, "is gone")] {
+        let gateway = with_private_route().await;
+        let page = Browser::sign_in(&gateway).await;
+        let file = gateway.config_file();
+        match left {
+            Some(text) => gateway.write_invalid_config(text),
+            None => fs::remove_file(&file).unwrap(),
+        }
+        listed(&gateway, ProblemCode::ConfigInvalid, "", "").await;
+
+        gateway.command_after_edit(&by_command).await.assert_fails(1, &[why]);
+        let refusal = page.try_run(by_page.clone()).await.unwrap_err();
+        assert!(refusal.contains(why), "{refusal}");
+        assert_eq!(fs::read_to_string(&file).ok().as_deref(), left);
+
+        let keys = Keys::generate();
+        let note = events::note(&keys, "private");
+        RawClient::connect_as(&gateway.url(), &[&keys]).await.publish_accepted(&note).await;
+        wait_for_event(&gateway, "diary", &note).await;
+
+        // The harness puts the file back.
+        gateway.command(&by_command).await.assert_success();
+        page.run(by_page.clone()).await;
+    }
 }
 
 /// A paused stream stays paused after a restart, and transfers the missed events when it is resumed.

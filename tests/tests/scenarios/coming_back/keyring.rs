@@ -6,7 +6,7 @@ use nostr_gateway_tests::{GatewayBuilder, Keyring};
 use tokio::time::Instant;
 
 use super::support::{Home, TIMEOUT, banner, destroy};
-use crate::GATEWAY;
+use crate::{GATEWAY, problems::support::backup};
 
 /// Longer than the default of `secrets.timeout_ms`.
 const MIN_WAIT: Duration = Duration::from_secs(13);
@@ -63,6 +63,26 @@ async fn secrets_from_a_keyring_move_to_a_machine_without_one() {
         assert_eq!(banner(&new, "endpoint"), endpoint);
         assert!(home.run("topic export-admin den").await.contains(admin_key.stdout.trim()));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs D-Bus and gnome-keyring"]
+async fn a_running_gateway_refuses_a_backup_whose_secrets_have_left_the_keyring() {
+    let keyring = Keyring::create();
+    let session = keyring.unlocked().await;
+    let mut gateway = session.for_gateway(builder()).start().await;
+    let endpoint = gateway.endpoint.clone();
+    let file = backup(&gateway, "").await;
+    let restore = ["restore", &file, "--force"];
+    // The keyring still has them.
+    gateway.command(&restore).await.assert_success();
+    gateway.interrupt().await;
+
+    let mut gateway = gateway.restart_with(|old| old.set("secrets", "store", "'file'")).await;
+    gateway.command(&restore).await.assert_fails(1, &["the keyring, which no longer has them"]);
+    assert_eq!(gateway.status().await["secrets"], "file");
+    assert!(gateway.interrupt().await.success());
+    assert_eq!(gateway.restart().await.endpoint, endpoint);
 }
 
 #[tokio::test(flavor = "multi_thread")]

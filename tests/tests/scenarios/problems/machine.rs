@@ -1,10 +1,11 @@
 //! Scenes with a wrong clock, certificate, address or configuration.
 
-use std::{process::Command, sync::Arc, time::Duration};
+use std::{net::TcpListener, process::Command, sync::Arc, time::Duration};
 
 use nostr_gateway::pipeline::problems::ProblemCode;
 use nostr_gateway_tests::{
-    Gateway, GatewayBuilder, Network, RawClient, WebServer, events, http, tls::Certificate,
+    Gateway, GatewayBuilder, Network, RawClient, WebServer, events, free_port, http,
+    tls::Certificate,
 };
 use nostr_sdk::Keys;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
@@ -15,6 +16,7 @@ use crate::{
     GATEWAY,
     common::sharing::npub,
     hosting_friends::{for_friends, visitor_as},
+    phone::{self, phone_on},
 };
 
 /// Makes the server answer with the current time.
@@ -62,6 +64,27 @@ pub async fn certificates_are_renewed() -> [Ended; 2] {
     expiring.run_command(&gateway).await;
     Certificate::generate().write_beside(&gateway.config_file());
     [failing, expiring.ends(&gateway).await]
+}
+
+pub async fn the_port_for_phones_is_freed() -> [Ended; 1] {
+    let address = format!("127.0.0.1:{}", free_port());
+    let builder = GatewayBuilder::new(GATEWAY, "A");
+    let mut gateway = builder.set("relay", "phone_listen", &format!("'{address}'")).start().await;
+    let owner = Keys::generate();
+    let url = phone_on(&gateway, &owner).await;
+    assert_eq!(codes(&gateway).await, []);
+    gateway.interrupt().await;
+
+    let taken = TcpListener::bind(&address).unwrap();
+    let gateway = gateway.restart().await;
+    let mut closed = listed_as_serious(&gateway, ProblemCode::PhonePortClosed).await;
+    assert_ne!(closed.try_command(&gateway).await.code, Some(0), "the port is still taken");
+    assert_eq!(codes(&gateway).await, [ProblemCode::PhonePortClosed]);
+
+    drop(taken);
+    closed.run_command(&gateway).await;
+    phone::connect(&url, &owner).await;
+    [closed.ends(&gateway).await]
 }
 
 pub async fn a_tunnel_gets_its_own_port() -> [Ended; 1] {

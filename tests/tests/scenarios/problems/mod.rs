@@ -52,6 +52,7 @@ table! {
     #[ignore = "needs faketime"]
     machine::a_wrong_clock_is_set => ClockWrong;
     machine::certificates_are_renewed => TlsFailing, CertificateExpiring;
+    machine::the_port_for_phones_is_freed => PhonePortClosed;
     machine::a_tunnel_gets_its_own_port => TunnelDetected;
     machine::friends_get_private_drafts => DraftsShared;
     machine::a_configuration_is_corrected_and_applied => ConfigInvalid, RestartNeeded;

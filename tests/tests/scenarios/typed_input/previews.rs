@@ -3,7 +3,7 @@
 use std::{fs, net::UdpSocket, time::Duration};
 
 use nostr_gateway_tests::{
-    Gateway, RawClient, ScriptedRelay, events, http, poll_until,
+    Gateway, GatewayBuilder, RawClient, ScriptedRelay, events, http, poll_until,
     scripted::{OnEvent, Script},
 };
 use nostr_sdk::Keys;
@@ -16,6 +16,7 @@ use tokio::{
 use super::{
     TIMEOUT, Table, builder, contents, publish, run, stdout, wait_for_problem, write_events,
 };
+use crate::GATEWAY;
 
 /// Only the passing of time shows that a round does not come.
 const PAST_FIRST_RETENTION_ROUND: Duration = Duration::from_secs(6);
@@ -444,6 +445,28 @@ async fn a_change_that_opens_something_is_not_called_harmless() {
         let text = stdout(&gateway, &format!("{line} --dry-run")).await;
         table.contains(line, &text, &[said]);
         table.check(line, !text.contains("anyone can read"), "no public topic", &text);
+    }
+    table.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_preview_of_a_move_of_the_secrets_names_earlier_backups() {
+    let mut table = Table::default();
+    for (store, change, names_backups) in [
+        ("file", "secrets.store keyring", true),
+        ("keyring", "secrets.store file", true),
+        ("file", "secrets.key_file KEY", true),
+        ("memory", "secrets.store file", false),
+    ] {
+        let builder =
+            GatewayBuilder::new(GATEWAY, "A").set("secrets", "store", &format!("'{store}'"));
+        let key = builder.config_file().with_file_name("key");
+        let line = format!("config set {change} --dry-run").replace("KEY", key.to_str().unwrap());
+        let preview = builder.command(&Vec::from_iter(line.split(' '))).await;
+
+        let row = format!("{change}, from {store}");
+        table.exits(&row, &preview, 0, &[]);
+        table.equal(&row, preview.stdout.contains("earlier backups"), names_backups);
     }
     table.finish();
 }

@@ -78,6 +78,10 @@ impl Placing<'_> {
             Audience::Isolated if matches!(self.way.target, Target::Marked(_)) => {
                 wanted.audience.is_private()
             }
+            // Its copy from `/` has waited for the review of the private one.
+            Audience::Isolated if matches!(self.way.target, Target::Approved(_)) => {
+                wanted.audience.is_private()
+            }
             // A timeline in a private topic brought it back during its hold. A client's copy would have ended that.
             Audience::Private if matches!(self.way.target, Target::Released { .. }) => {
                 present.is_from_relay

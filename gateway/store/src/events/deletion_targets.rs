@@ -19,7 +19,6 @@ use crate::{
     memory::{bloom::prefix, topic_versions::ChangeTracker},
     owners::deferred_sharing::awaits_target,
     replicas::private_events,
-    waiting::review_queue,
     write::tombstones::{self, Deleted},
 };
 
@@ -104,7 +103,7 @@ fn stored(
     Ok(widest.map(|widest| Placement { topics: Vec::from_iter(topics), ..widest }))
 }
 
-/// The placement of a target that is held or no longer stored, or that only another replica has.
+/// The placement of a target that is held, rejected or no longer stored, or that only another replica has.
 fn former(
     connection: &Connection,
     author: &PublicKey,
@@ -113,22 +112,12 @@ fn former(
     if is_saved_reader(connection, author, named, author)? {
         return Ok(Some(Placement::new(Audience::Parties, Vec::new())));
     }
-
-    let held = match named {
-        Deleted::Id(id) => review_queue::private_event(connection, author, id)?,
-        Deleted::Address { kind, identifier } => {
-            review_queue::private_version(connection, author, *kind, identifier)?
-        }
-    };
-    if let Some(held) = held {
-        return Ok(Some(held.placement));
-    }
-
     let Deleted::Id(id) = named else {
-        return private_events::find(connection, &mark_id(author, named));
+        return removed_private::find(connection, &mark_id(author, named));
     };
     let Some(former) = discarded::former_placement(connection, id)? else {
-        return private_events::find_of_author(connection, id, author);
+        let withheld = removed_private::find(connection, &removed_private::author_key(author, id))?;
+        return Ok(withheld.or(private_events::find_of_author(connection, id, author)?));
     };
     if let Some(recorded) = discarded::author_of(connection, id)? {
         return Ok((recorded == prefix(&author.0)).then_some(former));

@@ -17,6 +17,11 @@ pub(crate) fn address_key(author: &PublicKey, kind: u16, identifier: &str) -> Ev
     EventId(Sha256::digest(format!("{kind}:{author}:{identifier}")).into())
 }
 
+/// The key under which only its author finds an event that has not entered the store.
+pub(crate) fn author_key(author: &PublicKey, id: &EventId) -> EventId {
+    EventId(Sha256::digest(format!("{author}:{id}")).into())
+}
+
 /// The address under which an event is recorded. That of a list or profile can be guessed, so naming it reveals nothing.
 fn address_of(event: &Event) -> Option<EventId> {
     let identifier = event.identifier().filter(|_| !kinds::is_list_or_profile(event.kind))?;
@@ -29,7 +34,8 @@ pub(crate) fn add_unstored(
     event: &Event,
     placement: &Placement,
 ) -> rusqlite::Result<()> {
-    add_keys(connection, address_of(event).into_iter().chain([event.id]), placement)
+    let keys = [event.id, author_key(&event.pubkey, &event.id)];
+    add_keys(connection, address_of(event).into_iter().chain(keys), placement)
 }
 
 /// Records a stored event that is about to be removed.

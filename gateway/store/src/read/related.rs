@@ -37,7 +37,7 @@ impl Store {
         // A copy from a client or a relay does not make a private event public, whichever replica has that.
         let is_from_relay = matches!(origin, Origin::Upstream { .. });
         let may_be_at_replica = (origin.is_explicit() || is_from_relay) && self.is_replica();
-        let may_copy_private = is_from_relay && self.has_private_events();
+        let may_copy_held = is_from_relay && self.has_private_events();
         // Any gateway may have direct messages. This hot path looks for nothing else.
         let may_be_stored = |id: &EventId| memory.ids.may_contain(prefix(&id.0));
         let mut named_ids = Vec::new();
@@ -51,7 +51,7 @@ impl Store {
         if !may_be_private
             && named_ids.is_empty()
             && !may_be_at_replica
-            && !may_copy_private
+            && !may_copy_held
             && !affects
             && !may_be_stored(&event.id)
         {
@@ -66,8 +66,10 @@ impl Store {
             for id in &named_ids {
                 related.answered.extend(direct_message(&snapshot, id)?);
             }
-            if may_copy_private && related.present.is_none() {
-                related.present = removed_private::find(&snapshot, &event.id)?;
+            if may_copy_held && related.present.is_none() {
+                let held = review_queue::placement_of(&snapshot, &event.id)?;
+                related.present =
+                    held.filter(|held| held.audience == Audience::Private && !held.is_from_relay);
             }
             if may_be_private {
                 if related.present.is_none() {
@@ -171,7 +173,7 @@ fn hinted_topics(
     Ok(topics)
 }
 
-/// Where the last version of an article or the like is, if it is private, and is removed, held or at another replica.
+/// Where the last version of an article or the like is, if it is private, and is not stored here.
 fn unstored_private_version(
     connection: &Connection,
     event: &Event,
@@ -189,18 +191,7 @@ fn unstored_private_version(
             removed_private::find(connection, &key)
         }
         Some(&row) if audience::of_row(connection, row)?.is_private() => Ok(None),
-        Some(&row) => {
-            match review_queue::private_version(connection, &event.pubkey, event.kind, identifier)?
-            {
-                Some(held)
-                    if held.event.created_at
-                        > event_rows::read_event(connection, row)?.created_at =>
-                {
-                    Ok(Some(held.placement))
-                }
-                _ => private_events::find_newer(connection, &key, row),
-            }
-        }
+        Some(&row) => private_events::find_newer(connection, &key, row),
     }
 }
 

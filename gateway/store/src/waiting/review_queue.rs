@@ -6,7 +6,7 @@ use nostr_gateway_pipeline::{
     refetch::retry::StreamRetry,
     traits::store::review::{PendingReview, Queued, ReviewQueue, Waiting},
 };
-use nostr_gateway_protocol::{Event, EventId, Filter, PublicKey};
+use nostr_gateway_protocol::{Event, EventId, Filter};
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use crate::{
@@ -240,6 +240,17 @@ fn merge(queued: &Placement, copy: &PendingReview) -> Placement {
     merged
 }
 
+/// Takes a client's public event out of its topics, because it was also meant for a private one.
+pub(crate) fn isolate_unpublished(connection: &Connection, id: &EventId) -> rusqlite::Result<()> {
+    let is_unpublished =
+        |queued: Placement| queued.audience == Audience::Public && !queued.is_from_relay;
+    if placement_of(connection, id)?.is_some_and(is_unpublished) {
+        let sql = "UPDATE review_queue SET audience = ?2, topics = '[]' WHERE id = ?1";
+        connection.prepare_cached(sql)?.execute((id.0, audience::ISOLATED))?;
+    }
+    Ok(())
+}
+
 /// Where an event in the queue goes if it is approved.
 pub(crate) fn placement_of(
     connection: &Connection,
@@ -248,36 +259,6 @@ pub(crate) fn placement_of(
     let sql =
         "SELECT audience, writer, topics, origin, json ->> 'kind' FROM review_queue WHERE id = ?1";
     connection.prepare_cached(sql)?.query_row([id.0], |row| placement(row, row.get(4)?)).optional()
-}
-
-/// An author's event in the queue that is a secret of private topics.
-pub(crate) fn private_event(
-    connection: &Connection,
-    author: &PublicKey,
-    id: &EventId,
-) -> rusqlite::Result<Option<PendingReview>> {
-    let sql = "SELECT * FROM review_queue WHERE id = ?1 AND pubkey = ?2 AND audience = ?3";
-    connection.prepare_cached(sql)?.query_row((id.0, author.0, audience::PRIVATE), read).optional()
-}
-
-/// Like [`private_event`], for the newest such version of an address.
-pub(crate) fn private_version(
-    connection: &Connection,
-    author: &PublicKey,
-    kind: u16,
-    identifier: &str,
-) -> rusqlite::Result<Option<PendingReview>> {
-    let mut select = connection.prepare_cached(
-        "SELECT * FROM review_queue WHERE pubkey = ?1 AND audience = ?2 AND json ->> 'kind' = ?3 \
-         ORDER BY json ->> 'created_at' DESC",
-    )?;
-    for held in select.query_map((author.0, audience::PRIVATE, kind), read)? {
-        let held = held?;
-        if held.event.identifier() == Some(identifier) {
-            return Ok(Some(held));
-        }
-    }
-    Ok(None)
 }
 
 fn placement(row: &Row<'_>, kind: u16) -> rusqlite::Result<Placement> {

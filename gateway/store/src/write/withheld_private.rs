@@ -1,15 +1,15 @@
 //! Keeps an event private that a plugin has held or rejected in a private topic, although it is not stored there.
 
-use nostr_gateway_pipeline::{Audience, DiscardReason, LocalReason, Placement};
+use nostr_gateway_pipeline::{Audience, LocalReason, Placement};
 use nostr_gateway_protocol::Event;
 use rusqlite::Connection;
 
-use super::remove;
 use crate::{
-    events::{audience, event_rows, removed_private},
+    events::{audience, event_rows, removed_private, versions},
     memory::topic_versions::ChangeTracker,
     owners::deferred_sharing,
     replicas::private_events,
+    waiting::review_queue,
 };
 
 /// See [`nostr_gateway_pipeline::EventWriter::keep_private`].
@@ -19,6 +19,7 @@ pub(super) fn record(
     event: &Event,
     placement: &Placement,
 ) -> rusqlite::Result<()> {
+    // The copy from `/` may have had its OK, so it stays stored.
     if let Some(row) = event_rows::row_of(connection, &event.id)? {
         let is_about_to_be_shared = matches!(
             audience::of_row(connection, row)?,
@@ -28,8 +29,14 @@ pub(super) fn record(
             return Ok(());
         }
 
-        remove::remove_row(connection, changed, row, DiscardReason::Held)?;
+        audience::set(connection, row, &Placement::new(Audience::Isolated, Vec::new()))?;
         deferred_sharing::cancel(connection, &event.id)?;
+    }
+    review_queue::isolate_unpublished(connection, &event.id)?;
+
+    // The next version follows this one, and not a public one before it.
+    for version in versions::of(connection, event)?.iter().filter(|version| version.is_older) {
+        versions::mark_older(connection, version.row)?;
     }
 
     removed_private::add_unstored(connection, event, placement)?;

@@ -75,6 +75,13 @@ pub(super) fn conclude(
         Some(reason) if needs_review(&deciding) => {
             hold_for_review(deciding, HeldBy::Plugin, reason, effects, shared)
         }
+        // The plugins of those topics were not asked, because their verdict would reveal the event.
+        _ if deciding.conceal_presence
+            && deciding.returns_to_private_topics()
+            && deciding.obstacle.is_none() =>
+        {
+            deciding.answer(Answer::accepted(Outcome::Shadowed));
+        }
         _ => accept(deciding, effects, shared),
     }
 }
@@ -82,7 +89,9 @@ pub(super) fn conclude(
 /// Answers with a refusal. A client that has meant the event for a private topic may also send it to `/`, so the
 /// answer waits until the store knows that.
 fn refuse(deciding: PendingDecision, refused: Answer, shared: &Shared) {
-    if deciding.way.origin.viewer().is_none() || !is_secret(&deciding, shared) {
+    // Clients send these to all their relays.
+    let is_for_all = kinds::is_list_or_profile(deciding.event.kind);
+    if deciding.way.origin.viewer().is_none() || is_for_all || !is_secret(&deciding, shared) {
         return deciding.answer(refused);
     }
 
@@ -295,21 +304,21 @@ fn choose_topics(
         return Ok(());
     }
     // Asked before the event is stored in the topics, because other members can fetch it from then on.
-    let wanted = &deciding.placed.wanted;
+    let topics = deciding.topics_for_plugins();
     let own = deciding.way.source_topic();
-    let out: Vec<_> = wanted.topics.iter().filter(|topic| Some(*topic) != own).cloned().collect();
+    let out: Vec<_> = topics.iter().filter(|topic| Some(*topic) != own).cloned().collect();
     if out.is_empty() {
         return Ok(());
     }
     let received_at = *received_at;
     let context = Context { direction: Direction::ToTopics, origin, topics: &out, received_at };
     let is_named = origin.viewer().is_some() && !matches!(target, Target::Routed(_));
+    let is_private =
+        deciding.placed.wanted.audience.is_private() || topics != deciding.placed.wanted.topics;
     let allowed = match policy.check_outbound(&deciding.event, &context) {
         Ok(allowed) => allowed,
         // The sender meant it for these topics only.
-        Err(how)
-            if out.len() == wanted.topics.len() && (is_named || wanted.audience.is_private()) =>
-        {
+        Err(how) if out.len() == topics.len() && (is_named || is_private) => {
             return Err(rejected(how, policy));
         }
         Err(_) => Vec::new(),

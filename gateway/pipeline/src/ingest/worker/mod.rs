@@ -185,15 +185,21 @@ impl PendingDecision {
         Context { direction, origin, topics: self.topics_for_plugins(), received_at: *received_at }
     }
 
-    /// A copy of a private event that is not stored goes where that event was meant to go, so the plugins of those
-    /// topics decide. Otherwise see [`Placed::wanted`].
+    /// Whether it copies a private event that is not stored, and so goes where that event was meant to go.
+    fn returns_to_private_topics(&self) -> bool {
+        self.presence == Presence::Unknown
+            && self.related.present.is_some()
+            && self.placed.placement.audience == Audience::Private
+    }
+
+    /// The topics whose plugins decide. For a client that may not learn them, see [`Placed::wanted`].
     fn topics_for_plugins(&self) -> &[TopicName] {
         let Placed { placement, wanted, .. } = &self.placed;
-        let returns_to_private_topics = self.presence == Presence::Unknown
-            && !self.conceal_presence
-            && self.related.present.is_some()
-            && placement.audience == Audience::Private;
-        if returns_to_private_topics { &placement.topics } else { &wanted.topics }
+        if self.returns_to_private_topics() && !self.conceal_presence {
+            &placement.topics
+        } else {
+            &wanted.topics
+        }
     }
 
     /// Places the event again, with what plugins have said.

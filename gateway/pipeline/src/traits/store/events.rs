@@ -281,7 +281,7 @@ pub trait EventWriter: Send + Sync + 'static {
     }
 
     /// Records where a private event was meant to go that a plugin has held or rejected. Its copies, its versions and
-    /// the answers to it then stay private. A copy from `/` that is about to be shared is removed.
+    /// the answers to it then stay private. A copy from `/` that is about to be shared enters no topic.
     fn keep_private(&self, event: VerifiedEvent, placement: Placement, done: Committed);
 
     /// Records which peer has delivered an event to an unconfirmed topic, before the event is written.

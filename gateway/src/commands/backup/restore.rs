@@ -78,6 +78,10 @@ impl Command for Restore {
                  correct that, or stop the gateway before the restore"
             ))
         })?;
+        // The restart would apply the defaults.
+        if let Some(why) = running.reload.refusal_of_edit().await {
+            return Err(CommandError::refused(format!("nothing was changed; {why}")));
+        }
         let permit = running.restores.permit();
         let permit =
             permit.ok_or_else(|| CommandError::refused("another restore is already running"))?;

@@ -100,6 +100,7 @@ mod private_replay;
 mod private_restores;
 mod private_sites;
 mod private_topics;
+mod private_withheld;
 mod problems;
 mod protocol_node;
 mod proxies;

@@ -66,7 +66,7 @@ pub async fn wait_until_stored(client: &mut RawClient, event: &Event) {
     poll_until(&event.content, SOON, async || is_stored(client, event).await.then_some(())).await;
 }
 
-async fn wait_for_answer(client: &mut RawClient, command: &str, expected: &str) {
+pub async fn wait_for_answer(client: &mut RawClient, command: &str, expected: &str) {
     poll_until(command, SOON, async || (ask(client, command).await == expected).then_some(()))
         .await;
 }

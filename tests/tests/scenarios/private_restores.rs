@@ -8,6 +8,7 @@ use crate::{
     private_people::{SOON, friend, members_until, run},
     private_topics::{becomes, builder, epoch, held, home, notes, publish, reaches_epoch},
     removals::support,
+    sharing::locate,
 };
 
 async fn backup(gateway: &Gateway) -> String {
@@ -67,6 +68,60 @@ async fn a_local_event_that_became_private_after_the_backup_stays_private() {
 
     let _member = member.restart().await;
     becomes(&admin, &[old]).await;
+}
+
+/// Clients still publish under such a name. Each name is a row: its state in the backup, and what has happened since.
+async fn check_names_after_a_restore(flags: &str) {
+    let mut gateway = support::machine("gateway").set("topics", "join_on_visit", "9").start().await;
+    for name in ["joined", "joined-created", "joined-created-left", "joined-configured"] {
+        run(&gateway, &format!("topic join {name}")).await;
+    }
+    let file = backup(&gateway).await;
+
+    for name in ["joined-created", "joined-created-left", "joined-configured"] {
+        run(&gateway, &format!("topic leave {name}")).await;
+    }
+    for name in ["joined-created", "joined-created-left", "created-left"] {
+        run(&gateway, &format!("topic create {name} --private")).await;
+    }
+    for name in ["joined-created-left", "created-left"] {
+        run(&gateway, &format!("topic leave {name} --forget-admin-key")).await;
+    }
+    gateway.interrupt().await;
+    let tables =
+        "[[private_topic]]\nname = 'configured'\n[[private_topic]]\nname = 'joined-configured'";
+    let mut gateway = gateway.restart_with(|old| old.table(tables)).await;
+    gateway.interrupt().await;
+    gateway.configure(|old| old.no_tables());
+    run(&gateway, &format!("restore {file} {flags}")).await;
+
+    let gateway = gateway.restart().await;
+    let expected = [
+        ("joined", "public"),
+        ("unused", "public"),
+        ("created-left", "private"),
+        ("joined-created", "private"),
+        ("joined-created-left", "private"),
+        ("configured", "private"),
+        ("joined-configured", "private"),
+    ];
+    let mut found = Vec::new();
+    for (name, _) in expected {
+        let note = events::note(&Keys::generate(), name);
+        RawClient::connect(&gateway.topic_url(name)).await.publish_accepted(&note).await;
+        found.push((name, locate(&gateway, &note).await["audience"].take()));
+    }
+    assert_eq!(json!(found), json!(expected));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_became_private_after_the_backup_stays_private() {
+    check_names_after_a_restore("--force").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_became_private_after_the_backup_stays_private_under_a_new_identity() {
+    check_names_after_a_restore("--force --new-identity").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,9 @@ use crate::{
         sync::{SOON, publish},
     },
     management::call,
-    sync::{self, EVENTS_IN, becomes, knowing, synced},
+    removals::support::{admin_on, admit, machine},
+    sharing::in_topic,
+    sync::{self, EVENTS_IN, becomes, knowing, reconcile, synced},
 };
 
 const LED: &str = r#"nostr_gateway_syncs_total{cause="#;
@@ -119,6 +121,48 @@ async fn repeated_sync_transfers_nothing_despite_different_rules() {
     // When a ban is lifted, the events that it kept out arrive.
     call(&b, &admin, "unbanpubkey", key).await;
     expected(&b, &[&at_a[0], &at_a[4], &at_a[8], &at_b[0], &at_b[1], &at_b[2]]).await;
+}
+
+/// Two gateways take notes while apart. Then one of them gets a limit for which those notes are too old.
+async fn check_a_lowered_age_limit(topic: &str) {
+    const LONG: usize = 20_000;
+    let write = async |gateway: &Gateway, content: &str, age: u64| {
+        let note = events::event(&Keys::generate(), 1, content, &[], events::now() - age);
+        RawClient::connect(&gateway.topic_url(topic)).await.publish_accepted(&note).await;
+        note
+    };
+    let mut limited = admin_on(machine("limited")).await;
+    let mut other = knowing(machine("other"), &[&limited]).await.start().await;
+    admit(&limited, &other, "other").await;
+
+    other.interrupt().await;
+    let stored = write(&limited, "accepted before the limit", 200_000).await;
+    limited.interrupt().await;
+    let mut other = other.restart().await;
+    let too_old = write(&other, &"x".repeat(LONG), 200_000).await;
+    let recent = write(&other, "recent", 60).await;
+    // After a restart, gossip does not announce these events.
+    other.interrupt().await;
+
+    let limited = limited.restart_with(|old| old.set("limits", "max_past_s", "'1d'")).await;
+    let other = other.restart().await;
+    for gateway in [&limited, &other] {
+        reconcile(gateway, topic).await;
+    }
+    assert_eq!(in_topic(&other, topic).await, events::ids([&stored, &too_old, &recent]));
+    assert_eq!(in_topic(&limited, topic).await, events::ids([&stored, &recent]));
+    let fetched = limited.metric(EVENTS_IN).await;
+    assert!((1..LONG as u64).contains(&fetched), "{fetched} bytes are not just the recent note");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_beyond_the_age_limit_are_offered_but_not_fetched_in_a_public_topic() {
+    check_a_lowered_age_limit("town").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_beyond_the_age_limit_are_offered_but_not_fetched_in_a_private_topic() {
+    check_a_lowered_age_limit("den").await;
 }
 
 /// Shifts only the wall clock of a gateway by this many seconds. Needs libfaketime.

@@ -1,6 +1,6 @@
 //! Tests that files keep the topics and budgets of events.
 
-use nostr_gateway_tests::{GatewayBuilder, events};
+use nostr_gateway_tests::{GatewayBuilder, RawClient, events};
 use nostr_sdk::Keys;
 use serde_json::{Value, json};
 
@@ -86,6 +86,31 @@ async fn flags_replace_public_topics_and_malformed_marks() {
         let gateway = builder();
         gateway.command(&["import", &path, flag]).await.assert_success();
         assert_eq!(exported(&gateway, "gateway_topics").await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_public_version_is_imported_beside_a_newer_private_one() {
+    let source = builder().start().await;
+    let author = Keys::generate();
+    let article = |age| events::event(&author, 30_023, "", &[&["d", "plan"]], events::now() - age);
+    let (public, private) = (article(100), article(0));
+    for (topic, version) in [("town", &public), ("den", &private)] {
+        RawClient::connect(&source.topic_url(topic)).await.publish_accepted(version).await;
+    }
+    let (_dir, all) = file(&[source.command(&["export"]).await.stdout]);
+    let (_dir, of_den) = file(&[source.command(&["export", "--topic", "den"]).await.stdout]);
+
+    for (flags, topic) in [(&[][..], "town"), (&["--topic=club"], "club")] {
+        let gateway = builder();
+        gateway.command(&["import", &of_den]).await.assert_success();
+        gateway.command(&[&["import", &all], flags].concat()).await.assert_success();
+
+        for (topic, version) in [(topic, &public), ("den", &private)] {
+            let text = gateway.command(&["export", "--topic", topic]).await.stdout;
+            let has_only_it = text.lines().count() == 1 && text.contains(&version.id.to_hex());
+            assert!(has_only_it, "{topic} with {flags:?}: {text}");
+        }
     }
 }
 

@@ -185,11 +185,14 @@ impl PendingDecision {
         Context { direction, origin, topics: self.topics_for_plugins(), received_at: *received_at }
     }
 
-    /// Whether it copies a private event that is not stored, and so goes where that event was meant to go.
+    /// Whether it copies a private event that is not stored, and so enters topics that its sender has not chosen.
     fn returns_to_private_topics(&self) -> bool {
+        let Placed { placement, wanted, .. } = &self.placed;
         self.presence == Presence::Unknown
+            && !self.way.target.is_resubmitted()
             && self.related.present.is_some()
-            && self.placed.placement.audience == Audience::Private
+            && placement.audience == Audience::Private
+            && placement.topics.iter().any(|topic| !wanted.topics.contains(topic))
     }
 
     /// The topics whose plugins decide. For a client that may not learn them, see [`Placed::wanted`].

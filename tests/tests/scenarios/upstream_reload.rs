@@ -302,6 +302,8 @@ async fn an_emptied_or_deleted_file_is_not_edited() {
         let gateway = with_private_route().await;
         let page = Browser::sign_in(&gateway).await;
         let file = gateway.config_file();
+        let backup = gateway.data_dir().with_file_name("backup");
+        gateway.command(&["backup", backup.to_str().unwrap()]).await.assert_success();
         match left {
             Some(text) => gateway.write_invalid_config(text),
             None => fs::remove_file(&file).unwrap(),
@@ -309,6 +311,8 @@ async fn an_emptied_or_deleted_file_is_not_edited() {
         listed(&gateway, ProblemCode::ConfigInvalid, "", "").await;
 
         gateway.command_after_edit(&by_command).await.assert_fails(1, &[why]);
+        let restore = ["restore", "--force", backup.to_str().unwrap()];
+        gateway.command_after_edit(&restore).await.assert_fails(1, &["nothing was changed"]);
         let refusal = page.try_run(by_page.clone()).await.unwrap_err();
         assert!(refusal.contains(why), "{refusal}");
         assert_eq!(fs::read_to_string(&file).ok().as_deref(), left);

@@ -1,8 +1,16 @@
 //! Tests of `facts`, `known-authors` and `hiding`, used by a plugin.
 
-use nostr_gateway_pipeline::budget::Follows;
+use std::ops::ControlFlow;
+
+use nostr_gateway_pipeline::{
+    Seq,
+    budget::Follows,
+    event::hiding::{Hide, HidingChange, HidingStore, Selection, StoredEvent},
+};
+use nostr_gateway_protocol::{Event, test_events::Author};
 
 use super::*;
+use crate::chain::hiding::ManualHiding;
 
 const HIDING_FIXTURE: &[u8] =
     include_bytes!("../../../../plugins/fixtures-hiding/fixtures-hiding.wasm");
@@ -58,5 +66,85 @@ fn a_request_takes_effect_only_when_its_event_is_stored() {
             on_stored();
         }
         assert_eq!(plugins.chain.take_requests(), is_stored);
+    }
+}
+
+/// A store with one hidden event, which only records changes. So no cleanup shows the event before a pass does.
+struct OneHidden {
+    event: VerifiedEvent,
+    hide: Hide,
+    changes: Mutex<Vec<HidingChange>>,
+}
+
+impl HidingStore for OneHidden {
+    fn select_rows(&self, _: &str, _: &Selection) -> Result<Vec<Seq>, StoreError> {
+        Ok(vec![1])
+    }
+
+    fn read_rows(&self, _: &str, _: &[Seq]) -> Result<Vec<StoredEvent>, StoreError> {
+        Ok(vec![StoredEvent {
+            row: 1,
+            event: self.event.clone(),
+            origin: gossip("town"),
+            topics: vec![topic("town")],
+            hides: vec![self.hide.clone()],
+            is_exempt: false,
+        }])
+    }
+
+    fn change_hiding(&self, changes: Vec<HidingChange>) -> Result<(), StoreError> {
+        self.changes.lock().extend(changes);
+        Ok(())
+    }
+
+    fn hiding_plugins(&self) -> Result<Vec<String>, StoreError> {
+        Ok(vec!["a".to_owned()])
+    }
+
+    fn undo_hiding(&self, _: &str) -> Result<u64, StoreError> {
+        Ok(0)
+    }
+
+    fn keep_back_remembered(&self, _: &str) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn save_moderators(&self, _: &str, _: &[PublicKey]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn show_authors(&self, _: Vec<PublicKey>) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_pass_keeps_back_what_is_shown_because_of_a_new_owner() {
+    let (owner, other) = (Author::new(1), Author::new(2));
+    let [of_owner, of_other] = [&owner, &other].map(|author| author.sign(1, 1, &[], "note"));
+    let repost = |note: &Event| Author::new(3).sign(2, 6, &[], note.json());
+
+    for (case, event, reason, is_kept_back) in [
+        ("the owner's note", of_owner.clone(), "reported", true),
+        ("another note", of_other.clone(), "reported", false),
+        ("a repost of the owner's note", repost(&of_owner), "repost of a hidden event", true),
+        ("that repost, hidden for itself", repost(&of_owner), "reported", false),
+        ("a repost of another note", repost(&of_other), "repost of a hidden event", false),
+    ] {
+        let services = services();
+        let plugins = load(&services);
+        let hide = Hide { topic: None, plugin: Some("a".into()), reason: reason.into(), by: None };
+        let event = VerifiedEvent::from_store(event.json()).unwrap();
+        let store = Arc::new(OneHidden { event, hide, changes: Mutex::default() });
+        let _hiding = ManualHiding::new(&plugins.chain, store.clone());
+
+        // The plugin finds no report, as after a withdrawal.
+        services.owners.set([of_owner.pubkey].into());
+        plugins.chain.apply("a", false, |_| ControlFlow::Continue(())).unwrap();
+
+        let changes = store.changes.lock();
+        let [change] = changes.as_slice() else { panic!("{case}: {} changes", changes.len()) };
+        assert_eq!(change.new, [], "{case}");
+        assert_eq!(change.undecided.contains(&store.hide), is_kept_back, "{case}");
     }
 }

@@ -210,6 +210,7 @@ table! {
     a_new_owners_hidden_events_wait_for_a_decision {
         Stream, Running | Stopped, moderation::add_owner_of_hidden_note();
         Stream, Running | Stopped, moderation::add_owner_of_reported_note();
+        Stream, Running | Stopped, moderation::add_owner_of_reposted_note();
     }
     #[ignore = "needs faketime"]
     a_month_off_keeps_what_is_owed {

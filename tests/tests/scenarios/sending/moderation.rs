@@ -125,10 +125,14 @@ async fn report(cell: &mut Cell) -> (Event, Event) {
     report_by(cell, &cell.user.clone()).await
 }
 
-/// Lets a key moderate the topic, and report an owed note. Returns the note and the report.
-async fn report_by(cell: &mut Cell, moderator: &Keys) -> (Event, Event) {
+async fn add_moderator(cell: &Cell, moderator: &Keys) {
     run(&cell.gateway, "plugin add moderators --grant kv,lookup,hiding,known-authors").await;
     run(&cell.gateway, &format!("topic moderators town --add {}", moderator.public_key())).await;
+}
+
+/// Lets a key moderate the topic, and report an owed note. Returns the note and the report.
+async fn report_by(cell: &mut Cell, moderator: &Keys) -> (Event, Event) {
+    add_moderator(cell, moderator).await;
     let reported = cell.write("reported", Withheld).await;
     let tags: &[&[&str]] =
         &[&["e", &reported.id.to_hex(), "spam"], &["p", &reported.pubkey.to_hex()]];
@@ -190,6 +194,26 @@ pub async fn add_owner_of_reported_note(cell: &mut Cell) {
     run(&cell.gateway, &format!("owner add {}", reported.pubkey)).await;
     cell.restart_in_stopped_mode().await;
     stays_as_shown(cell, &reported, "moderators").await;
+}
+
+/// The gateway has the note only inside a repost, and the plugin evaluates that again.
+pub async fn add_owner_of_reposted_note(cell: &mut Cell) {
+    run(&cell.gateway, "upstream edit bridge --kinds 1,6").await;
+    let (original, moderator) = (note("original"), cell.user.clone());
+    add_moderator(cell, &moderator).await;
+
+    let author = original.pubkey.to_hex();
+    let report = events::event(&moderator, 1_984, "report", &[&["p", &author, "spam"]], cell.now());
+    cell.publish(&report, Withheld).await;
+    let tags: &[&[&str]] = &[&["e", &original.id.to_hex()], &["p", &author]];
+    let repost =
+        events::event(&Keys::generate(), 6, &json!(original).to_string(), tags, cell.now());
+    cell.publish(&repost, Withheld).await;
+    wait_until_visible(&cell.gateway.topic_url("town"), &repost, false).await;
+
+    run(&cell.gateway, &format!("owner add {author}")).await;
+    cell.command("plugin apply moderators --yes").await;
+    stays_as_shown(cell, &repost, "moderators").await;
 }
 
 pub async fn remove_report(cell: &mut Cell, action: Action) {

@@ -6,7 +6,7 @@ use nostr_gateway_pipeline::{
     Context, Direction, LookupBudget,
     event::hiding::{Hide, HidingChange, StoredEvent},
 };
-use nostr_gateway_protocol::Prefix;
+use nostr_gateway_protocol::{Prefix, embedded::copies};
 
 use crate::{
     HostServices,
@@ -43,7 +43,7 @@ impl Evaluator {
         Self { entry: Arc::clone(entry), state, instance: None }
     }
 
-    /// Returns how the plugin hides an event.
+    /// Returns how the plugin hides an event, or `None` if it is not asked about that event.
     ///
     /// # Errors
     /// Returns why there is no verdict.
@@ -51,7 +51,7 @@ impl Evaluator {
         &mut self,
         stored: &StoredEvent,
         services: &HostServices,
-    ) -> Result<Vec<Hide>, String> {
+    ) -> Result<Option<Vec<Hide>>, String> {
         let event = &stored.event;
         let mut context = context_of(stored);
         let public;
@@ -60,17 +60,27 @@ impl Evaluator {
             public = PublicLookup(services.lookup.clone())
                 .by_id(event.id, cost)
                 .map_err(|error| error.to_string())?;
-            let Some((_, placement)) = &public else { return Ok(Vec::new()) };
+            let Some((_, placement)) = &public else { return Ok(None) };
             context.topics = &placement.topics;
         }
-        let topics = context.topics;
+
         if stored.is_exempt
             || services.owners.contains(&event.pubkey)
             || !self.covers(event.kind, &context, services)
         {
-            return Ok(Vec::new());
+            return Ok(None);
         }
-        let reason = match self.call(stored, &context, services)? {
+        self.ask(stored, &context, services).map(Some)
+    }
+
+    /// Calls the plugin, and returns how its verdict hides the event.
+    fn ask(
+        &mut self,
+        stored: &StoredEvent,
+        context: &Context<'_>,
+        services: &HostServices,
+    ) -> Result<Vec<Hide>, String> {
+        let reason = match self.call(stored, context, services)? {
             Verdict::Accept | Verdict::Route(_) => {
                 let calls = self.instance.as_mut().map(Instance::take_hiding_calls);
                 return Ok(calls.unwrap_or_default().hides);
@@ -95,7 +105,8 @@ impl Evaluator {
         if scope.is_empty() {
             return Ok(vec![hide(None)]);
         }
-        Ok(topics
+        Ok(context
+            .topics
             .iter()
             .filter(|topic| scope.contains(topic))
             .cloned()
@@ -110,29 +121,41 @@ impl Evaluator {
             && only.is_none_or(|only| only.contains(self.entry.main_id()))
     }
 
-    /// The change from what the plugin has decided about an event to what it decides now.
+    /// The change from what the plugin has decided about an event to the answer of [`Self::evaluate`].
     pub fn change(
         &self,
-        stored: StoredEvent,
-        new: Vec<Hide>,
+        StoredEvent { row, event, hides: old, .. }: StoredEvent,
+        answer: Option<Vec<Hide>>,
         services: &HostServices,
     ) -> HidingChange {
-        // Outside its scope, the plugin is not asked, as if it were off.
+        // A plugin that is not asked has taken nothing back, as if it were off.
+        let Some(new) = answer else {
+            return HidingChange { row, undecided: old.clone(), old, new: Vec::new() };
+        };
+
+        // Its answer says nothing about the topics outside its scope.
         let scope = &self.entry.applies_to.topics;
-        let is_covered = self.covers(stored.event.kind, &context_of(&stored), services);
         let is_in_scope = |hide: &Hide| match &hide.topic {
-            _ if scope.is_empty() => is_covered,
-            Some(topic) => is_covered && scope.contains(topic),
-            None => is_covered && new.is_empty(),
+            _ if scope.is_empty() => true,
+            Some(topic) => scope.contains(topic),
+            None => new.is_empty(),
         };
 
         // To a plugin, a dropped moderator and a report that was removed here look like a withdrawal.
         let is_disrupted = services.budgets.authors().has_named_removal()
             || self.entry.hiding().is_some_and(|state| state.is_disrupted());
 
-        let mut undecided = stored.hides.clone();
-        undecided.retain(|hide| !is_in_scope(hide) || hide.by.is_some() && is_disrupted);
-        HidingChange { row: stored.row, old: stored.hides, new, undecided }
+        // Plugins spare an owner's event inside a repost, too, whatever was decided about it before.
+        let reposts_owner =
+            || copies(&event).iter().any(|original| services.owners.contains(&original.pubkey));
+
+        let mut undecided = old.clone();
+        undecided.retain(|hide| {
+            !is_in_scope(hide)
+                || hide.by.is_some() && is_disrupted
+                || hide.is_for_original() && reposts_owner()
+        });
+        HidingChange { row, old, new, undecided }
     }
 
     fn call(

@@ -176,9 +176,10 @@ impl Pass {
                 continue;
             }
             match evaluator.evaluate(&stored, &shared.services) {
-                Ok(new) => {
+                Ok(answer) => {
                     self.failures = 0;
-                    if self.applied.count(&stored, &new) {
+                    let new = answer.as_deref().unwrap_or_default();
+                    if self.applied.count(&stored, new) {
                         if let Some(hide) = new.first().filter(|_| {
                             stored.hides.is_empty()
                                 && self.is_dry_run == evaluator.entry.is_dry_run()
@@ -192,8 +193,8 @@ impl Pass {
                         }
                         evaluator
                             .entry
-                            .trace(Subject::Hiding(stored.event.id), || Answer::of_hides(&new));
-                        changes.push(evaluator.change(stored, new, &shared.services));
+                            .trace(Subject::Hiding(stored.event.id), || Answer::of_hides(new));
+                        changes.push(evaluator.change(stored, answer, &shared.services));
                     }
                 }
                 Err(cause) => {

@@ -36,6 +36,8 @@ pub struct Hider {
     cleaned: Mutex<Cleaned>,
     reloads: Mutex<Vec<Reload>>,
     admitted: Mutex<Admitted>,
+    /// The owners at the last update.
+    owners: Mutex<Arc<BTreeSet<PublicKey>>>,
     /// By the id of a plugin, the moderators that the store has.
     saved_moderators: Mutex<BTreeMap<String, Vec<PublicKey>>>,
     pub thread: Mutex<Option<JoinHandle<()>>>,
@@ -93,13 +95,14 @@ enum Cleaned {
 }
 
 impl Hider {
-    pub fn new(store: Arc<dyn HidingStore>) -> Self {
+    pub fn new(store: Arc<dyn HidingStore>, services: &HostServices) -> Self {
         Self {
             store,
             changing: Mutex::default(),
             cleaned: Mutex::default(),
             reloads: Mutex::default(),
             admitted: Mutex::default(),
+            owners: Mutex::new(services.owners.all()),
             saved_moderators: Mutex::default(),
             thread: Mutex::default(),
         }
@@ -169,6 +172,7 @@ impl Hider {
         if authors.has_named_removal() {
             self.evaluate_after_removal(&enforced, services, requests);
         }
+        self.evaluate_after_owner_change(&enforced, services, requests);
 
         let mut named = BTreeSet::new();
         for entry in &enforced {
@@ -231,6 +235,33 @@ impl Hider {
             state.raise_revision();
             requests.push(&entry.id, vec![Selection { only_hidden: true, ..Selection::default() }]);
         }
+    }
+
+    /// Whether the owners have changed since the last update, which has yet to record the disruption.
+    pub fn has_unhandled_owner_change(&self, services: &HostServices) -> bool {
+        *self.owners.lock() != services.owners.all()
+    }
+
+    /// What moderators have decided about an owner no longer hides the reposts of that owner's events.
+    fn evaluate_after_owner_change(
+        &self,
+        enforced: &[&Arc<ChainEntry>],
+        services: &HostServices,
+        requests: &Requests,
+    ) {
+        // The lock is held until the end, so that a pass sees either the change or the disruption.
+        let mut before = self.owners.lock();
+        let owners = services.owners.all();
+        if *before == owners {
+            return;
+        }
+
+        for entry in enforced.iter().filter(|entry| entry.has_moderators()) {
+            let Some(state) = entry.hiding() else { continue };
+            state.record_disruption();
+            requests.push(&entry.id, vec![Selection { only_hidden: true, ..Selection::default() }]);
+        }
+        *before = owners;
     }
 
     /// Queues what a plugin has requested in its `init`.

@@ -7,7 +7,7 @@ use nostr_gateway_pipeline::{
     budget::Follows,
     event::hiding::{Hide, HidingChange, HidingStore, Selection, StoredEvent},
 };
-use nostr_gateway_protocol::{Event, test_events::Author};
+use nostr_gateway_protocol::test_events::Author;
 
 use super::*;
 use crate::chain::hiding::ManualHiding;
@@ -120,30 +120,38 @@ impl HidingStore for OneHidden {
 
 #[test]
 fn a_pass_keeps_back_what_is_shown_because_of_a_new_owner() {
-    let (owner, other) = (Author::new(1), Author::new(2));
-    let [of_owner, of_other] = [&owner, &other].map(|author| author.sign(1, 1, &[], "note"));
-    let repost = |note: &Event| Author::new(3).sign(2, 6, &[], note.json());
+    let [of_owner, of_other] = [1, 2].map(|seed| Author::new(seed).sign(1, 1, &[], "note"));
+    let repost = Author::new(3).sign(2, 6, &[], of_owner.json());
+    let moderator = Some(PublicKey([4; 32]));
 
-    for (case, event, reason, is_kept_back) in [
-        ("the owner's note", of_owner.clone(), "reported", true),
-        ("another note", of_other.clone(), "reported", false),
-        ("a repost of the owner's note", repost(&of_owner), "repost of a hidden event", true),
-        ("that repost, hidden for itself", repost(&of_owner), "reported", false),
-        ("a repost of another note", repost(&of_other), "repost of a hidden event", false),
+    for (case, event, by, is_owner_new, is_kept_back) in [
+        ("the owner's note", &of_owner, None, true, true),
+        ("another note", &of_other, None, true, false),
+        ("a repost of a new owner's note", &repost, moderator, true, true),
+        ("a repost of an earlier owner's note", &repost, moderator, false, false),
     ] {
         let services = services();
+        let add_owner = || services.owners.set([of_owner.pubkey].into());
+        if !is_owner_new {
+            add_owner();
+        }
+
         let plugins = load(&services);
-        let hide = Hide { topic: None, plugin: Some("a".into()), reason: reason.into(), by: None };
+        let hide = Hide { topic: None, plugin: Some("a".into()), reason: "reported".into(), by };
         let event = VerifiedEvent::from_store(event.json()).unwrap();
         let store = Arc::new(OneHidden { event, hide, changes: Mutex::default() });
         let _hiding = ManualHiding::new(&plugins.chain, store.clone());
 
         // The plugin finds no report, as after a withdrawal.
-        services.owners.set([of_owner.pubkey].into());
-        plugins.chain.apply("a", false, |_| ControlFlow::Continue(())).unwrap();
+        let pass = || {
+            plugins.chain.apply("a", false, |_| ControlFlow::Continue(())).unwrap();
+            store.changes.lock().pop().expect(case)
+        };
+        // The first pass ends the disruption that comes with loading a plugin.
+        pass();
+        add_owner();
+        let change = pass();
 
-        let changes = store.changes.lock();
-        let [change] = changes.as_slice() else { panic!("{case}: {} changes", changes.len()) };
         assert_eq!(change.new, [], "{case}");
         assert_eq!(change.undecided.contains(&store.hide), is_kept_back, "{case}");
     }

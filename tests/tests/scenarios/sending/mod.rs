@@ -25,7 +25,7 @@ use cell::{
 use edits::By::{Command, File};
 use moderation::{
     Action::{Ban, Delete, Hide},
-    Source,
+    Original, Source,
 };
 
 /// Cells mostly wait for retries, but each has up to two gateways.
@@ -164,6 +164,7 @@ table! {
         Stream, Running | Stopped, moderation::hide_and_unhide();
         Stream, Running | Stopped, moderation::ban_and_unban();
         Stream, Running | Stopped, moderation::withdraw_report();
+        Stream, Running,           moderation::withdraw_report_of_owners_note();
     }
     peers_get_hidden_events {
         Mail,   Running | Stopped, moderation::hide_from_clients();
@@ -210,7 +211,9 @@ table! {
     a_new_owners_hidden_events_wait_for_a_decision {
         Stream, Running | Stopped, moderation::add_owner_of_hidden_note();
         Stream, Running | Stopped, moderation::add_owner_of_reported_note();
-        Stream, Running | Stopped, moderation::add_owner_of_reposted_note();
+        Stream, Running | Stopped, moderation::add_owner_of_reposted_note(Original::Inside);
+        Stream, Running,           moderation::add_owner_of_reposted_note(Original::InsideUnsigned);
+        Stream, Running,           moderation::add_owner_of_reposted_note(Original::Stored);
     }
     #[ignore = "needs faketime"]
     a_month_off_keeps_what_is_owed {

@@ -12,7 +12,8 @@ use super::{
     },
     destination::neighbor,
     support::{
-        assert_says, eventually, keep_file, note, publish, relay, release, run, wait_until_visible,
+        DAY_S, assert_says, eventually, keep_file, note, publish, relay, release, run,
+        wait_until_visible,
     },
 };
 
@@ -145,12 +146,16 @@ async fn report_by(cell: &mut Cell, moderator: &Keys) -> (Event, Event) {
 
 pub async fn withdraw_report(cell: &mut Cell) {
     let (reported, report) = report(cell).await;
+    withdraw(cell, &reported, &report).await;
+}
+
+async fn withdraw(cell: &mut Cell, hidden: &Event, report: &Event) {
     cell.restart_in_stopped_mode().await;
     cell.check().await;
 
     let tags: &[&[&str]] = &[&["e", &report.id.to_hex()], &["k", "1984"]];
     cell.publish(&events::event(&cell.user, 5, "withdrawal", tags, cell.now()), Withheld).await;
-    cell.expect(&reported, Sent);
+    cell.expect(hidden, Sent);
     cell.check().await;
 }
 
@@ -196,24 +201,64 @@ pub async fn add_owner_of_reported_note(cell: &mut Cell) {
     stays_as_shown(cell, &reported, "moderators").await;
 }
 
-/// The gateway has the note only inside a repost, and the plugin evaluates that again.
-pub async fn add_owner_of_reposted_note(cell: &mut Cell) {
-    run(&cell.gateway, "upstream edit bridge --kinds 1,6").await;
-    let (original, moderator) = (note("original"), cell.user.clone());
-    add_moderator(cell, &moderator).await;
+/// Where a plugin finds the note of a repost.
+#[derive(Clone, Copy)]
+pub enum Original {
+    Inside,
+    InsideUnsigned,
+    Stored,
+}
 
-    let author = original.pubkey.to_hex();
-    let report = events::event(&moderator, 1_984, "report", &[&["p", &author, "spam"]], cell.now());
+/// Lets the stream send reposts. Then a moderator reports with these tags, which hides a new repost of the note.
+/// Returns the repost and the report.
+async fn report_reposted(
+    cell: &mut Cell,
+    note: &Event,
+    original: Original,
+    tags: &[&[&str]],
+) -> (Event, Event) {
+    run(&cell.gateway, "upstream edit bridge --kinds 1,6").await;
+    add_moderator(cell, &cell.user).await;
+    let report = events::event(&cell.user, 1_984, "report", tags, cell.now());
     cell.publish(&report, Withheld).await;
-    let tags: &[&[&str]] = &[&["e", &original.id.to_hex()], &["p", &author]];
-    let repost =
-        events::event(&Keys::generate(), 6, &json!(original).to_string(), tags, cell.now());
+
+    let mut copy = json!(note);
+    let content = match original {
+        Original::Inside => copy.to_string(),
+        Original::InsideUnsigned => {
+            copy.as_object_mut().unwrap().remove("sig");
+            copy.to_string()
+        }
+        Original::Stored => {
+            publish(&cell.gateway.url(), note).await;
+            String::new()
+        }
+    };
+    let tags: &[&[&str]] = &[&["e", &note.id.to_hex()], &["p", &note.pubkey.to_hex()]];
+    let repost = events::event(&Keys::generate(), 6, &content, tags, cell.now());
     cell.publish(&repost, Withheld).await;
     wait_until_visible(&cell.gateway.topic_url("town"), &repost, false).await;
+    (repost, report)
+}
+
+/// Only the repost is in the topic, and the plugin evaluates that again.
+pub async fn add_owner_of_reposted_note(cell: &mut Cell, original: Original) {
+    let note = events::event(&Keys::generate(), 1, "original", &[], cell.now() - DAY_S);
+    let author = note.pubkey.to_hex();
+    let (repost, _) = report_reposted(cell, &note, original, &[&["p", &author, "spam"]]).await;
 
     run(&cell.gateway, &format!("owner add {author}")).await;
     cell.command("plugin apply moderators --yes").await;
     stays_as_shown(cell, &repost, "moderators").await;
+}
+
+/// The note's author was an owner all along, so the withdrawal is the moderator's decision.
+pub async fn withdraw_report_of_owners_note(cell: &mut Cell) {
+    let note = note("original");
+    run(&cell.gateway, &format!("owner add {}", note.pubkey)).await;
+    let tags: &[&[&str]] = &[&["e", &note.id.to_hex(), "spam"]];
+    let (repost, report) = report_reposted(cell, &note, Original::Inside, tags).await;
+    withdraw(cell, &repost, &report).await;
 }
 
 pub async fn remove_report(cell: &mut Cell, action: Action) {

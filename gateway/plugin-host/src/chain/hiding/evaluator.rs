@@ -6,11 +6,11 @@ use nostr_gateway_pipeline::{
     Context, Direction, LookupBudget,
     event::hiding::{Hide, HidingChange, StoredEvent},
 };
-use nostr_gateway_protocol::{Prefix, embedded::copies};
+use nostr_gateway_protocol::Prefix;
 
 use crate::{
     HostServices,
-    chain::{entry::ChainEntry, slot, time_budget::Budget, verdict::Verdict},
+    chain::{entry::ChainEntry, hider::Hider, slot, time_budget::Budget, verdict::Verdict},
     program::{self},
     wasm::{
         capabilities::{Shared, public_lookup::PublicLookup},
@@ -124,8 +124,9 @@ impl Evaluator {
     /// The change from what the plugin has decided about an event to the answer of [`Self::evaluate`].
     pub fn change(
         &self,
-        StoredEvent { row, event, hides: old, .. }: StoredEvent,
+        StoredEvent { row, hides: old, .. }: StoredEvent,
         answer: Option<Vec<Hide>>,
+        hider: &Hider,
         services: &HostServices,
     ) -> HidingChange {
         // A plugin that is not asked has taken nothing back, as if it were off.
@@ -141,20 +142,13 @@ impl Evaluator {
             None => new.is_empty(),
         };
 
-        // To a plugin, a dropped moderator and a report that was removed here look like a withdrawal.
+        // To a plugin, a dropped moderator, a report that was removed here and a new owner look like a withdrawal.
         let is_disrupted = services.budgets.authors().has_named_removal()
+            || hider.has_unhandled_owner_change(services)
             || self.entry.hiding().is_some_and(|state| state.is_disrupted());
 
-        // Plugins spare an owner's event inside a repost, too, whatever was decided about it before.
-        let reposts_owner =
-            || copies(&event).iter().any(|original| services.owners.contains(&original.pubkey));
-
         let mut undecided = old.clone();
-        undecided.retain(|hide| {
-            !is_in_scope(hide)
-                || hide.by.is_some() && is_disrupted
-                || hide.is_for_original() && reposts_owner()
-        });
+        undecided.retain(|hide| !is_in_scope(hide) || hide.by.is_some() && is_disrupted);
         HidingChange { row, old, new, undecided }
     }
 

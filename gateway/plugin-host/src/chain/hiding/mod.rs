@@ -24,7 +24,7 @@ impl PluginChain {
     /// # Errors
     /// When the operating system has no thread left.
     pub fn start_hiding(&self, store: Arc<dyn HidingStore>) -> io::Result<()> {
-        let hider = self.shared.hider.get_or_init(|| Hider::new(store));
+        let hider = self.shared.hider.get_or_init(|| Hider::new(store, &self.shared.services));
         self.shared.update_hiding();
         let (shared, requests) = (Arc::downgrade(&self.shared), Arc::clone(&self.shared.requests));
         *hider.thread.lock() =

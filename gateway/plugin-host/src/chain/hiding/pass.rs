@@ -194,7 +194,7 @@ impl Pass {
                         evaluator
                             .entry
                             .trace(Subject::Hiding(stored.event.id), || Answer::of_hides(new));
-                        changes.push(evaluator.change(stored, answer, &shared.services));
+                        changes.push(evaluator.change(stored, answer, hider, &shared.services));
                     }
                 }
                 Err(cause) => {

@@ -56,7 +56,7 @@ pub struct ManualHiding {
 
 impl ManualHiding {
     pub fn new(chain: &PluginChain, store: Arc<dyn HidingStore>) -> Self {
-        chain.shared.hider.get_or_init(|| Hider::new(store));
+        chain.shared.hider.get_or_init(|| Hider::new(store, &chain.shared.services));
         Self { shared: Arc::clone(&chain.shared), runner: Runner::default() }
     }
 

@@ -54,7 +54,7 @@ pub struct HidingState {
     revision: AtomicU64,
     /// The requests of the first `init`. Later instances would only repeat them.
     initial: OnceLock<Mutex<Vec<Selection>>>,
-    /// How often its moderators or their stored events may have changed without their doing.
+    /// How often its moderators, their stored events or the owners may have changed without the moderators' doing.
     disruptions: AtomicU64,
     /// How many of those a pass over all hidden events has covered.
     covered_disruptions: AtomicU64,

@@ -32,7 +32,7 @@ async fn hold(client: &mut RawClient, event: &Event) -> String {
     event.id.to_hex()
 }
 
-async fn queue(gateway: &Gateway) -> Vec<String> {
+pub async fn queue(gateway: &Gateway) -> Vec<String> {
     let list = gateway.command(&["review", "list", "--json"]).await.json();
     list["held"]
         .as_array()

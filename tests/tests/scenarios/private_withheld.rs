@@ -1,15 +1,16 @@
 //! Tests that an event stays private although a plugin keeps it out of its private topic, or delays it.
 
 use nostr_gateway_tests::{
-    Gateway, RawClient, ScriptedRelay,
+    Gateway, REPLY_TIMEOUT, RawClient, ScriptedRelay,
     events::{self, event, note, now},
+    poll_until,
 };
 use nostr_sdk::{Event, Keys};
 
 use crate::{
     common::sharing::npub,
     plugin_jobs::{self, ask, hold, wait_for_answer},
-    plugin_review::with_plugin,
+    plugin_review::{queue, with_plugin},
     private_people::run,
     problems::support::relay,
     removals::support::{admin_on, gets},
@@ -21,13 +22,16 @@ const ACCEPT: &str = "accept this";
 const HOLD: &str = "hold this";
 const REJECT: &str = "get this";
 
+const ONLY_DEN: &str = "[applies_to]\ntopics = ['den']";
+
 /// An event, and its name in the message of a failure.
 type Row = (&'static str, Event);
 
 /// A gateway, and one program with a connection to a topic and another to `/`.
 struct Setup {
     gateway: Gateway,
-    relay: ScriptedRelay,
+    /// Each has a stream into the public topic.
+    relays: [ScriptedRelay; 2],
     topic: RawClient,
     root: RawClient,
     author: Keys,
@@ -37,11 +41,16 @@ struct Setup {
 
 impl Setup {
     async fn start(topic: &str, command: &'static str) -> Self {
-        let relay = relay().await;
-        let builder = with_plugin("[applies_to]\ntopics = ['den']").default_sharing("town");
-        let gateway = admin_on(builder.upstream("bridge", &relay.url(), "town")).await;
+        let relays = [relay().await, relay().await];
+        let builder = with_plugin(ONLY_DEN)
+            .default_sharing("town")
+            .upstream("first", &relays[0].url(), "town")
+            .upstream("second", &relays[1].url(), "town");
+        let gateway = admin_on(builder).await;
         let author = Keys::generate();
-        wait_for_stream(&gateway, &relay).await;
+        for relay in &relays {
+            wait_for_stream(&gateway, relay).await;
+        }
 
         // From now on, this program's events on `/` wait for a private copy.
         in_topic(&gateway, "den").await;
@@ -50,7 +59,7 @@ impl Setup {
             topic: RawClient::connect(&gateway.topic_url(topic)).await,
             root: RawClient::connect_as(&gateway.url(), &[&author]).await,
             gateway,
-            relay,
+            relays,
             author,
             command,
         }
@@ -88,10 +97,14 @@ impl Setup {
 
         // A relay's copy stays private only while the event is stored or held.
         if self.command != REJECT {
-            let on_relay = self.write(self.note("on the relay")).await;
-            self.relay.publish(&on_relay);
-            wait_for_stream(&self.gateway, &self.relay).await;
-            rows.push(("relay's copy", on_relay));
+            for (name, count) in [("relay's copy", 1), ("second relay's copy", 2)] {
+                let event = self.write(self.note(name)).await;
+                for relay in &self.relays[..count] {
+                    relay.publish(&event);
+                    wait_for_stream(&self.gateway, relay).await;
+                }
+                rows.push((name, event));
+            }
         }
         rows
     }
@@ -188,6 +201,24 @@ async fn copies_and_follow_ups_of_a_held_private_event_are_not_public() {
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_and_follow_ups_of_a_rejected_private_event_are_not_public() {
     assert_stays_private(REJECT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_note_from_a_relay_enters_a_public_topic_although_a_private_one_holds_it() {
+    let (for_den, for_town) = (relay().await, relay().await);
+    let builder = with_plugin(ONLY_DEN)
+        .table("[[private_topic]]\nname = 'den'")
+        .upstream("archive", &for_den.url(), "den")
+        .upstream("bridge", &for_town.url(), "town");
+    let gateway = admin_on(builder).await;
+
+    let event = note(&Keys::generate(), HOLD);
+    for_den.publish(&event);
+    let is_held = async || (queue(&gateway).await == [event.id.to_hex()]).then_some(());
+    poll_until("the note is held", REPLY_TIMEOUT, is_held).await;
+
+    for_town.publish(&event);
+    plugin_jobs::wait_until_stored(&mut plugin_jobs::connect(&gateway).await, &event).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -67,9 +67,7 @@ impl Store {
                 related.answered.extend(direct_message(&snapshot, id)?);
             }
             if may_copy_held && related.present.is_none() {
-                let held = review_queue::placement_of(&snapshot, &event.id)?;
-                related.present =
-                    held.filter(|held| held.audience == Audience::Private && !held.is_from_relay);
+                related.present = review_queue::private_placement_of(&snapshot, &event.id)?;
             }
             if may_be_private {
                 if related.present.is_none() {

@@ -261,6 +261,20 @@ pub(crate) fn placement_of(
     connection.prepare_cached(sql)?.query_row([id.0], |row| placement(row, row.get(4)?)).optional()
 }
 
+/// Like [`placement_of`], only for a private event that has not come from a relay in the first place. The origin tells
+/// that, because [`Placement::is_from_relay`] is also set by a relay's later copy.
+pub(crate) fn private_placement_of(
+    connection: &Connection,
+    id: &EventId,
+) -> rusqlite::Result<Option<Placement>> {
+    let Some(held) = placement_of(connection, id)? else { return Ok(None) };
+
+    let mut select = connection.prepare_cached("SELECT origin FROM review_queue WHERE id = ?1")?;
+    let origin: String = select.query_row([id.0], |row| row.get(0))?;
+    let came_from_relay = matches!(Origin::of_log_name(&origin), Origin::Upstream { .. });
+    Ok((held.audience == Audience::Private && !came_from_relay).then_some(held))
+}
+
 fn placement(row: &Row<'_>, kind: u16) -> rusqlite::Result<Placement> {
     let mut placement = audience::placement(row.get("audience")?, kind, row.get("writer")?);
     placement.topics = serde_json::from_str(row.get_ref("topics")?.as_str()?).unwrap_or_default();

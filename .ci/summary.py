@@ -52,15 +52,15 @@ def print_table(title: str, rows: list[Timed]) -> None:
 
 
 def print_failure(log: Path) -> None:
-    """Repeats why a step has failed, because only the end of the output may be kept."""
+    """Repeats why a step has failed. Only the end of the output may be kept, so the panics come last."""
     lines = read(log).splitlines()
     panics = []
-    for number, line in enumerate(lines[:-LINES_OF_A_FAILURE]):
+    for number, line in enumerate(lines):
         if " panicked at " in line:
             panics += lines[number : number + LINES_OF_A_PANIC]
 
     print(f"\nFrom {log}:")
-    for line in panics + lines[-LINES_OF_A_FAILURE:]:
+    for line in lines[-LINES_OF_A_FAILURE:] + panics:
         print(f"  {line[:MAX_LINE_LENGTH]}")
 
 
@@ -72,10 +72,10 @@ def print_summary(results: Path, seconds: int, exit_code: int) -> None:
     tests.sort(key=lambda test: test.seconds, reverse=True)
 
     print("\n==== summary")
-    for name in failed:
-        print_failure(results / f"{name}.log")
     print_table("slowest tests", tests[:SLOWEST_TESTS])
     print_table("step", steps)
+    for name in failed:
+        print_failure(results / f"{name}.log")
 
     print()
     for note in re.findall(r"^NOTE: .*", logs, re.MULTILINE):

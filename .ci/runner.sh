@@ -35,7 +35,8 @@ prepare() {
 
   CI_TARGET=$(realpath "$CARGO_TARGET_DIR")
   export CI_TARGET CI_CLONE=$PWD
-  export CARGO_PROFILE_DEV_INCREMENTAL=true
+  # Cargo's default depends on the variable CI. Runs with and without it would not share the builds of our crates.
+  export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
   export RUSTC_WORKSPACE_WRAPPER=$mirror/.ci/rustc-wrapper
   # These would test another build, test less, or turn a failure into a change.
   unset NOSTR_GATEWAY_BINARY CARGO_BUILD_TARGET FAULT_ROUNDS SIMULATOR_SEEDS SIM_HISTORIES UPDATE_SNAPSHOTS

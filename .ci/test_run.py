@@ -70,6 +70,12 @@ class RunTest(unittest.TestCase):
         self.assertNotIn("Compiling", output)
         self.assertRegex(output, r"\d+ +\d+  release\n\nCI passed in ")
 
+    def test_a_ci_service_uses_the_builds_of_a_developers_run(self):
+        clone = self.clone({"tests/guides/links": "#!/bin/sh\nexec cargo build\n"})
+        (clone / "tests/guides/links").chmod(0o755)
+        self.assertIn("Compiling tiny", self.expect(0, clone, ".ci/run links"))
+        self.assertNotIn("Compiling", self.expect(0, clone, "env CI=true .ci/run links"))
+
     def test_a_fault_in_a_file_with_an_old_time_fails(self):
         clone = self.clone()
         answer = clone / "src/answer.rs"

@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[1]
 SCENARIOS = ROOT / "tests/tests/scenarios"
 FAULTS = ROOT / "tests/tests/faults"
 STEPS = [
-    "format", "links", "build", "scripts", "plugins", "lint", "rustdoc", "package", "compose", "guides", "tests",
+    "format", "links", "build", "scripts", "plugins", "lint", "package", "compose", "guides", "tests",
     "authoring", "templates", "clients", "history", "system",
 ]
 

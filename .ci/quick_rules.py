@@ -81,8 +81,7 @@ RULES = [
 
 # Each of these that matches applies as well.
 EXTRA_RULES = [
-    Rule("gateway/*.rs", steps="lint rustdoc"),
-    Rule("tests/*.rs", steps="lint"),
+    Rule("gateway/*.rs tests/*.rs", steps="lint"),
     Rule("*.py *.mjs *.sh", steps="scripts"),
     Rule("plugins/blocklist/* plugins/fixtures-jobs/*", steps="history"),
     Rule("tests/src/bin/*-relay.rs", steps="compose"),

@@ -14,10 +14,10 @@ CASES = [
     ("README.md", "links system demo::", "lint history"),
     ("CHANGELOG.md", "format links", "tests system lint"),
     ("gateway/src/page/static/app.js", "scripts clients page:: nostr-gateway", "lint history sync::"),
-    ("gateway/src/page/sessions.rs", "lint rustdoc clients page::", "sync::"),
+    ("gateway/src/page/sessions.rs", "lint clients page::", "sync::"),
     (
         "gateway/upstream/src/lib.rs",
-        "lint rustdoc nostr-gateway-upstream nostr-gateway bridge_up:: timing::bridge_misbehaving_relays::",
+        "lint nostr-gateway-upstream nostr-gateway bridge_up:: timing::bridge_misbehaving_relays::",
         "nostr-gateway-store nat:: history package",
     ),
     ("gateway/store/src/lib.rs", "nostr-gateway-store nostr-gateway-upstream upgrade:: power::", "nat::"),

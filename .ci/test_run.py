@@ -17,8 +17,10 @@ FILES = {
     "Cargo.lock": 'version = 4\n\n[[package]]\nname = "tiny"\nversion = "1.0.0"\n',
     "src/lib.rs": "pub mod answer;\n",
     "src/answer.rs": GOOD,
-    "tests/examples.rs": "",
+    "tests/templates.rs": "",
 }
+# The step `build` fits only the real project.
+LINKS_STEP_BUILDS = {"tests/guides/links": "#!/bin/sh\nexec cargo build\n"}
 # Steps, and the same command as a developer would run it in the clone.
 STEPS = {
     "release": "cargo build --release",
@@ -43,6 +45,8 @@ class RunTest(unittest.TestCase):
                 continue
             (clone / name).parent.mkdir(parents=True, exist_ok=True)
             (clone / name).write_text(text)
+            if text.startswith("#!"):
+                (clone / name).chmod(0o755)
         self.expect(0, clone, "git init")
         return clone
 
@@ -51,7 +55,6 @@ class RunTest(unittest.TestCase):
         alive = self.folder / "alive"
         os.mkfifo(alive)
         clone = self.clone({"tests/guides/links": f"#!/bin/sh\nexec >'{alive}'\n{script}\n"})
-        (clone / "tests/guides/links").chmod(0o755)
         return clone, alive
 
     def start(self, clone, command):
@@ -71,8 +74,7 @@ class RunTest(unittest.TestCase):
         self.assertRegex(output, r"\d+ +\d+  release\n\nCI passed in ")
 
     def test_a_ci_service_uses_the_builds_of_a_developers_run(self):
-        clone = self.clone({"tests/guides/links": "#!/bin/sh\nexec cargo build\n"})
-        (clone / "tests/guides/links").chmod(0o755)
+        clone = self.clone(LINKS_STEP_BUILDS)
         self.assertIn("Compiling tiny", self.expect(0, clone, ".ci/run links"))
         self.assertNotIn("Compiling", self.expect(0, clone, "env CI=true .ci/run links"))
 
@@ -110,6 +112,38 @@ class RunTest(unittest.TestCase):
         }
         self.expect(0, self.clone(member | {"unit/clippy.toml": None}), ".ci/run lint")
         self.assertIn("disallowed method", self.expect(1, self.clone(member), ".ci/run lint"))
+
+    def test_lint_finds_a_fault_in_each_kind_of_target(self):
+        # Only Clippy objects to it.
+        function = "fn main() { return; }\n"
+        cases = {
+            "library": ("src/lib.rs", f"pub {function}", "needless_return"),
+            "unit test": ("src/lib.rs", f"#[test] {function}", "needless_return"),
+            "program": ("src/main.rs", function, "needless_return"),
+            "system test": ("tests/templates.rs", f"#[test] {function}", "needless_return"),
+            "build script": ("build.rs", function, "needless_return"),
+            "comment": ("src/lib.rs", "/// See [`missing`].\nconst _PRIVATE: u8 = 0;\n", "unresolved link"),
+        }
+        for kind, (file, text, message) in cases.items():
+            with self.subTest(kind):
+                self.expect(0, self.clone(), ".ci/run lint")
+                self.assertIn(message, self.expect(1, self.clone({file: text}), ".ci/run lint"))
+
+    def test_lint_uses_the_built_dependencies_and_keeps_the_program(self):
+        manifest = FILES["Cargo.toml"] + '[dependencies]\nother.path = "other"\n[workspace]\nexclude = ["other"]\n'
+        lock = 'dependencies = ["other"]\n\n[[package]]\nname = "other"\nversion = "1.0.0"\n'
+        with_dependency = {
+            "Cargo.toml": manifest,
+            "Cargo.lock": FILES["Cargo.lock"] + lock,
+            "other/Cargo.toml": FILES["Cargo.toml"].replace("tiny", "other"),
+            "other/src/lib.rs": GOOD,
+            "src/main.rs": 'fn main() { print!("{} {}", tiny::answer::ANSWER, other::ANSWER) }\n',
+        }
+        clone = self.clone(with_dependency | LINKS_STEP_BUILDS)
+
+        self.assertIn("other v1.0.0", self.expect(0, clone, ".ci/run links"))
+        self.assertNotIn("other v1.0.0", self.expect(0, clone, ".ci/run lint"))
+        self.assertEqual(subprocess.check_output([self.folder / "target/debug/tiny"], text=True), "42 42")
 
     def test_a_build_from_the_future_is_refused(self):
         self.expect(0, self.clone(), ".ci/run release")

@@ -28,6 +28,11 @@ fn normalize(text: &str) -> String {
 
 /// The data of an identifier with this prefix.
 fn payload(text: &str, prefix: &str) -> Option<Vec<u8>> {
+    // The search index tries each long word with five prefixes, and decoding reads the whole word.
+    if !text.starts_with(prefix) {
+        return None;
+    }
+
     let checked = CheckedHrpstring::new::<LongBech32>(text).ok()?;
     (checked.hrp().as_str() == prefix).then(|| checked.byte_iter().collect())
 }

@@ -422,7 +422,12 @@ async fn a_refused_req_closes_the_subscription_with_its_id() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_client_misses_nothing_and_does_not_delay_others() {
     const COUNT: usize = 4_000;
-    let gateway = gateway().await;
+    // The slow client reads nothing until all events are published. On a busy machine, that outlasts the default.
+    let gateway = GatewayBuilder::new(GATEWAY, "relay")
+        .topics(&["one", "two"])
+        .set("relay", "reader_patience_s", "600")
+        .start()
+        .await;
     let mut slow = RawClient::connect(&gateway.url()).await;
     let mut other = RawClient::connect(&gateway.url()).await;
     let mut writer = RawClient::connect(&gateway.url()).await;

@@ -113,6 +113,12 @@ class RunTest(unittest.TestCase):
         self.expect(0, self.clone(member | {"unit/clippy.toml": None}), ".ci/run lint")
         self.assertIn("disallowed method", self.expect(1, self.clone(member), ".ci/run lint"))
 
+    def test_lint_applies_new_settings_to_a_build_script(self):
+        script = {"build.rs": 'fn main() { println!("{}", std::process::id()) }\n'}
+        settings = {"clippy.toml": 'disallowed-methods = ["std::process::id"]\n'}
+        self.expect(0, self.clone(script), ".ci/run lint")
+        self.assertIn("disallowed method", self.expect(1, self.clone(script | settings), ".ci/run lint"))
+
     def test_lint_finds_a_fault_in_each_kind_of_target(self):
         # Only Clippy objects to it.
         function = "fn main() { return; }\n"

@@ -139,6 +139,7 @@ mod tools_export;
 mod tools_formats;
 mod tools_import;
 mod tools_repair;
+mod tools_requests;
 mod tools_sync;
 mod tools_topics;
 mod topic_links;

@@ -5,8 +5,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Candidate, LocalReason, Origin, Owners, PeerId, PrivateTopics, Role, Routing, Target, Viewer,
-    event::origin::INBOX, rights::viewer::parties,
+    Audience, Candidate, LocalReason, Origin, Owners, PeerId, PrivateTopics, Role, Routing, Target,
+    Viewer, event::origin::INBOX, rights::viewer::parties,
 };
 
 /// How much an event matters. Limits remove the lowest class first.
@@ -133,7 +133,7 @@ impl Account {
         let topics = target.topics(event, routing, now);
         let is_public = match target {
             _ if kinds::barred_for_good(event).is_some() => false,
-            Target::Marked(marked) => !marked.audience.is_private(),
+            Target::Marked(marked) => marked.audience == Audience::Public,
             // Its file would name a pool if it had not been kept.
             Target::Restored(_) => false,
             Target::Topics(named) if !named.is_empty() => true,

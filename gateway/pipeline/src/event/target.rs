@@ -14,7 +14,7 @@ pub enum Target {
     /// A neighbor's answer to a query. It enters the topic of its origin if that is among these, in which the
     /// neighbor has it, and never another one, where it would be broadcast. Otherwise it stays local.
     Found(Vec<TopicName>),
-    /// Imported with the mark of a private event, or of a public one, which is routed if it has no topics.
+    /// Imported with the mark of its audience. A public event is routed if it has no topics.
     Marked(Placement),
     /// Imported with the topics that it was in. It is public, also if these are private or none.
     Restored(Vec<TopicName>),
@@ -57,6 +57,16 @@ impl Target {
     pub const ROUTED: Self = Self::routed(None);
     /// Stored for this relay's clients only.
     pub const FETCHED: Self = Self::routed(Some(LocalReason::Fetched));
+
+    /// For a request to delete that returns from a file or from replaced data. It got its audience from its targets,
+    /// which are gone. `None` unless it was only for its parties, personal, or for a group.
+    pub fn of_confined_request(audience: Audience) -> Option<Self> {
+        let is_confined = matches!(
+            audience,
+            Audience::Parties | Audience::Local(LocalReason::Personal | LocalReason::Group)
+        );
+        is_confined.then(|| Self::Marked(Placement::new(audience, Vec::new())))
+    }
 
     const fn routed(local: Option<LocalReason>) -> Self {
         Self::Routed(SharingRule {

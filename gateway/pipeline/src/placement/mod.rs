@@ -229,6 +229,7 @@ impl Placing<'_> {
     fn local_reason(&self) -> Option<LocalReason> {
         let by_rule = match &self.way.target {
             Target::Routed(rule) => rule.local,
+            Target::Marked(Placement { audience: Audience::Local(reason), .. }) => Some(*reason),
             // `import --no-topics`.
             Target::Topics(topics) if topics.is_empty() && self.way.origin == Origin::Import => {
                 None

@@ -70,6 +70,10 @@ fn answer_to_private_event(placing: &Placing<'_>, _: &Topics) -> Option<Placemen
 /// An export has recorded that the event is private.
 fn marked_as_private(placing: &Placing<'_>, _: &Topics) -> Option<Placement> {
     let Target::Marked(marked) = &placing.way.target else { return None };
+    if marked.audience == Audience::Parties {
+        return Some(marked.clone());
+    }
+
     marked.audience.is_private().then(|| Placement {
         is_from_relay: marked.is_from_relay,
         ..Placement::private(placing.allowed(placing.way.topics.clone()))

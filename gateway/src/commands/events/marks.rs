@@ -29,6 +29,14 @@ use crate::{
 /// The mark of an event that is hidden, or kept back from relays.
 pub(super) const KEPT_BACK: &str = "gateway_kept_back";
 
+/// The mark of a request to delete whose tags do not show its audience: see [`Target::of_confined_request`].
+const CONFINED: &str = "gateway_audience";
+const CONFINED_AUDIENCES: [(&str, Audience); 3] = [
+    ("personal", Audience::Local(LocalReason::Personal)),
+    ("group", Audience::Local(LocalReason::Group)),
+    ("parties", Audience::Parties),
+];
+
 pub(super) struct Marks {
     /// The mark of each private topic: its name and its admin's public key, whatever it is called here. A topic that
     /// is only in the configuration has none.
@@ -62,6 +70,16 @@ impl Fields {
             marks.iter_mut().for_each(|mark| mark.topic = None);
         }
         Ok(marks)
+    }
+
+    fn confined(&self, event: &Event) -> Result<Option<Target>, String> {
+        let Some(value) = self.value_of(CONFINED)? else { return Ok(None) };
+        match CONFINED_AUDIENCES.into_iter().find(|(name, _)| *name == value) {
+            Some((_, audience)) if event.kind == kinds::DELETION => {
+                Ok(Target::of_confined_request(audience))
+            }
+            _ => Err(format!("`{CONFINED}` names no audience of a request to delete")),
+        }
     }
 
     /// The value of the mark `"NAME=VALUE":null`.
@@ -215,8 +233,9 @@ impl Marks {
             }
         };
         let budget = pool.map(|pool| format!(r#","gateway_budget={}":null"#, pool.name()));
+        let further = String::from_iter(confined_mark(event, placement).into_iter().chain(budget));
         match event.json().strip_suffix('}') {
-            Some(fields) => format!("{fields}{audience}{}}}", budget.unwrap_or_default()).into(),
+            Some(fields) => format!("{fields}{audience}{further}}}").into(),
             None => event.json().clone(),
         }
     }
@@ -252,8 +271,10 @@ impl Marks {
         let (mut topics, mut not_joined) = (BTreeSet::new(), BTreeSet::new());
         let usual = || named.map_or(Target::ROUTED, |named| Target::Topics(named.to_vec()));
         let is_no_topics = named.is_some_and(|named| named.is_empty());
-        // Any other value is a mark that this version cannot read, so the event enters no topic.
-        let target = if !matches!(fields.private, Value::Null | Value::Bool(false)) {
+        let target = if let Some(confined) = fields.confined(event)? {
+            confined
+        } else if !matches!(fields.private, Value::Null | Value::Bool(false)) {
+            // Any other value than a list is a mark that this version cannot read, so the event enters no topic.
             let marks = fields.private.as_array().into_iter().flatten();
             let private =
                 Placement::private(marks.filter_map(|mark| self.private_topic(mark)).collect());
@@ -324,6 +345,19 @@ impl Marks {
         };
         self.private.contains(&name).then_some(name)
     }
+}
+
+fn confined_mark(event: &Event, placement: &Placement) -> Option<String> {
+    if event.kind != kinds::DELETION {
+        return None;
+    }
+
+    let is_shown_by_tags = match placement.audience {
+        Audience::Parties => kinds::barred_for_good(event).is_some(),
+        _ => is_local_by_nature(event),
+    };
+    let (name, _) = CONFINED_AUDIENCES.iter().find(|(_, one)| *one == placement.audience)?;
+    (!is_shown_by_tags).then(|| format!(r#","{CONFINED}={name}":null"#))
 }
 
 fn is_local_by_nature(event: &Event) -> bool {

@@ -78,6 +78,7 @@ impl Merge<'_> {
                 }
                 let Placement { audience, topics, .. } = self.in_present_topics(placement, same);
                 let target = match audience {
+                    _ if let Some(confined) = Target::of_confined_request(audience) => confined,
                     Audience::Public => Target::Restored(topics),
                     Audience::Local(_) => Target::FETCHED,
                     _ => Target::Marked(Placement::private(topics)),

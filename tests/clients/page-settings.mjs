@@ -183,7 +183,8 @@ await check("daily backups", async () => {
     await page.getByLabel("Daily backups").selectOption("Off");
     await activate("Save");
     await sees(page, "Daily backups are off.");
-    for (const day of [1, 2, 3]) writeFileSync(join(backups, `daily-2020-01-0${day}.backup`), "");
+    const backup = readFileSync(join(backups, readdirSync(backups).sort().at(-1)));
+    for (const day of [1, 2, 3]) writeFileSync(join(backups, `daily-2020-01-0${day}.backup`), backup);
     await page.reload();
     await page.getByLabel("Daily backups").selectOption("On; keep 3");
     await activate("Save");

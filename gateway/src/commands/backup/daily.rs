@@ -3,7 +3,12 @@
 //! The files are the whole state: a backup is due while the folder has none with today's date, in UTC. An incomplete one
 //! gets another name, so it is tried again, and its problem returns after a restart.
 
-use std::{fs, io, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -20,7 +25,7 @@ use crate::{
         problems::{self, Problem, ProblemCode, ProblemSource},
     },
     protocol::input::date_text,
-    store::backup::space_for_backup,
+    store::backup::{has_all_pages, space_for_backup},
     tasks,
 };
 
@@ -38,13 +43,20 @@ const INCOMPLETE_ENDING: &str = ".incomplete.backup";
 #[derive(Default)]
 pub struct DailyBackups {
     /// What went wrong with the last one.
-    fault: Mutex<Option<String>>,
+    fault: Mutex<Option<Report>>,
+}
+
+struct Report {
+    why: String,
+    /// Today's backup does not end it: an old one could not be deleted.
+    outlasts_backup: bool,
 }
 
 /// Why a day has no good backup.
 enum Fault {
     NoSpace { needed: u64, available: u64 },
     Failed(CommandError),
+    NotPruned(io::Error),
 }
 
 impl<E: Into<CommandError>> From<E> for Fault {
@@ -76,20 +88,29 @@ impl DailyBackups {
             return RETRY_INTERVAL;
         }
 
-        let (fault, delay) = match back_up(gateway, max_files).await {
-            // An old backup that could not be deleted is still there.
-            Ok(false) => return CHECK_INTERVAL,
-            Ok(true) => (None, CHECK_INTERVAL),
-            Err(Fault::NoSpace { needed, available }) => {
+        let fault = match back_up(gateway, max_files).await {
+            Ok(was_due) => {
+                self.fault.lock().take_if(|report| was_due || !report.outlasts_backup);
+                return CHECK_INTERVAL;
+            }
+            Err(fault) => fault,
+        };
+
+        let outlasts_backup = matches!(fault, Fault::NotPruned(_));
+        let (why, delay) = match fault {
+            Fault::NoSpace { needed, available } => {
                 let (needed, available) = (size(needed), size(available));
                 let why = format!(
                     "it was skipped: it needs {needed}, and the disk can spare {available}"
                 );
-                (Some(why), CHECK_INTERVAL)
+                (why, CHECK_INTERVAL)
             }
-            Err(Fault::Failed(error)) => (Some(error.error), RETRY_INTERVAL),
+            Fault::Failed(error) => (error.error, RETRY_INTERVAL),
+            Fault::NotPruned(error) => {
+                (format!("cannot delete an old one: {error}"), RETRY_INTERVAL)
+            }
         };
-        *self.fault.lock() = fault;
+        *self.fault.lock() = Some(Report { why, outlasts_backup });
         delay
     }
 }
@@ -102,7 +123,7 @@ async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> 
     let name = name_at(unix_now());
     let file = folder.join(&name);
     if tokio::fs::try_exists(&file).await? {
-        return Ok(false);
+        return require_all_pages(file).await.map(|()| false);
     }
 
     let files = gateway.running()?.files.usage().await;
@@ -123,8 +144,15 @@ async fn back_up(gateway: &Arc<Gateway>, max_files: u64) -> Result<bool, Fault> 
 
     tracing::info!(file = written.file, "wrote the daily backup");
     let pruned = tasks::blocking(move || prune(&folder, &name, max_files)).await?;
-    pruned.map_err(|error| CommandError::failed(format!("cannot delete an old one: {error}")))?;
+    pruned.map_err(Fault::NotPruned)?;
     Ok(true)
+}
+
+/// Another program may have left a placeholder or a part of a copy under today's name.
+async fn require_all_pages(file: PathBuf) -> Result<(), Fault> {
+    let why = format!("{} is empty, cut off or no backup; delete it", file.display());
+    let has_all = tasks::blocking(move || has_all_pages(&file)).await??;
+    if has_all { Ok(()) } else { Err(CommandError::failed(why).into()) }
 }
 
 /// Two gateways that link to one folder would take each other's backups for their own, and delete them.
@@ -183,7 +211,8 @@ fn is_daily(name: &str) -> bool {
     name.len() == NAME_PATTERN.len() && name.bytes().zip(NAME_PATTERN.bytes()).all(fits)
 }
 
-/// The names of the daily backups in a folder, newest first. Blocks.
+/// The names of the daily backups in a folder, newest first. A file that lacks pages is none, so it displaces no
+/// good one. Blocks.
 ///
 /// # Errors
 /// When the folder cannot be read.
@@ -192,7 +221,8 @@ pub fn daily_files(folder: &Path) -> io::Result<Vec<String>> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if is_daily(&name) && entry.file_type()?.is_file() {
+        let is_file = is_daily(&name) && entry.file_type()?.is_file();
+        if is_file && has_all_pages(&entry.path()).unwrap_or(false) {
             names.push(name);
         }
     }
@@ -238,20 +268,43 @@ fn prune_incomplete(folder: &Path, today: &str, max_files: u64) -> io::Result<()
 
 impl ProblemSource for DailyBackups {
     fn problems(&self) -> BoxFuture<'_, Result<Vec<Problem>, StoreError>> {
-        let problem = |fault: String| {
-            let effect = format!("today has no good daily backup; {fault}");
+        let problem = |report: &Report| {
+            let effect = format!("today has no good daily backup; {}", report.why);
             Problem::new(ProblemCode::BackupFailed, "", effect).remedy(
                 "put that right, and the gateway tries again; or back up to another disk",
                 "backup FILE",
             )
         };
-        problems::known(Vec::from_iter(self.fault.lock().clone().map(problem)))
+        problems::known(Vec::from_iter(self.fault.lock().as_ref().map(problem)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Two pages of 512 bytes.
+    fn database() -> Vec<u8> {
+        let mut bytes = b"SQLite format 3\0\x02\0".to_vec();
+        bytes.resize(1_024, 0);
+        bytes[31] = 2;
+        bytes
+    }
+
+    #[test]
+    fn files_that_lack_pages_displace_no_backup() {
+        let whole = database();
+        for content in [&whole[..0], &whole[..20], &whole[..1_023], &[b'x'; 1_024]] {
+            let folder = tempfile::tempdir().unwrap();
+            let names = [15, 14, 13].map(|day| format!("daily-2027-01-{day}.backup"));
+            for (name, content) in names.iter().zip([&whole, content, &whole]) {
+                fs::write(folder.path().join(name), content).unwrap();
+            }
+
+            prune(folder.path(), &names[0], 2).unwrap();
+            assert_eq!(daily_files(folder.path()).unwrap(), [&*names[0], &*names[2]]);
+        }
+    }
 
     #[test]
     fn only_daily_backups_before_the_newest_ones_are_pruned() {
@@ -272,7 +325,7 @@ mod tests {
         ];
         let folder = tempfile::tempdir().unwrap();
         for (name, _) in cases {
-            fs::write(folder.path().join(name), "").unwrap();
+            fs::write(folder.path().join(name), database()).unwrap();
         }
         fs::create_dir(folder.path().join("daily-2020-02-02.backup")).unwrap();
 
@@ -293,7 +346,7 @@ mod tests {
         ];
         let folder = tempfile::tempdir().unwrap();
         for (name, _) in cases {
-            fs::write(folder.path().join(name), "").unwrap();
+            fs::write(folder.path().join(name), database()).unwrap();
         }
 
         prune_incomplete(folder.path(), "daily-2027-01-15.backup", 2).unwrap();

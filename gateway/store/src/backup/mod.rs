@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use tempfile::TempPath;
 
 use crate::database::{damage, open, sqlite};
-pub use crate::write::disk_space::space_for_backup;
+pub use crate::{repair::pages::has_all_pages, write::disk_space::space_for_backup};
 use topic_files::{Added, PutError};
 pub use unpack::{remove_identity, unpack};
 

@@ -5,7 +5,7 @@ use std::{fs::File, io, path::Path};
 
 use super::{
     btree::Node,
-    bytes::{read_at, u16_at},
+    bytes::{read_at, u16_at, u32_at},
     log::Commits,
 };
 use crate::database::sqlite;
@@ -15,6 +15,31 @@ const MAGIC: &[u8] = b"SQLite format 3\0";
 const EARLIER_PAGE_SIZE: usize = 2 * sqlite::PAGE_SIZE;
 /// Intact pages that suffice to tell the two sizes apart.
 const SAMPLE_PAGES: usize = 1_000;
+
+fn is_page_size(size: usize) -> bool {
+    size.is_power_of_two() && (512..=65_536).contains(&size)
+}
+
+fn stated_page_size(database: &File) -> Option<usize> {
+    read_at(database, 0, 18)
+        .filter(|header| header.starts_with(MAGIC))
+        .and_then(|header| u16_at(&header, 16))
+        .map(|size| if size == 1 { 65_536 } else { size })
+        .filter(|size| is_page_size(*size))
+}
+
+/// Whether a backup is as long as its header says. An empty file is not, nor is a copy that was cut off. Blocks.
+///
+/// # Errors
+/// When the file cannot be opened.
+#[allow(clippy::disallowed_methods, reason = "not live: it is a backup")]
+pub fn has_all_pages(backup: &Path) -> io::Result<bool> {
+    let file = File::open(backup)?;
+    let length = file.metadata()?.len();
+    let count = read_at(&file, 0, 32).and_then(|header| u32_at(&header, 28));
+    let stated = stated_page_size(&file).zip(count);
+    Ok(stated.is_some_and(|(size, count)| length >= size as u64 * u64::from(count)))
+}
 
 /// The last committed version of each page. Numbers start at 1.
 pub(crate) struct Pages {
@@ -35,13 +60,9 @@ impl Pages {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             log => Some(log?),
         };
-        let is_valid = |size: &usize| size.is_power_of_two() && (512..=65_536).contains(size);
-        let stated = read_at(&database, 0, 18)
-            .filter(|header| header.starts_with(MAGIC))
-            .and_then(|header| u16_at(&header, 16))
-            .map(|size| if size == 1 { 65_536 } else { size })
-            .filter(is_valid)
-            .or_else(|| log.as_ref().and_then(Commits::page_size).filter(is_valid));
+        let stated = stated_page_size(&database).or_else(|| {
+            log.as_ref().and_then(Commits::page_size).filter(|size| is_page_size(*size))
+        });
         let length = database.metadata()?.len();
         let count = |size: usize| u32::try_from(length / size as u64).unwrap_or(u32::MAX);
         let size = stated.unwrap_or(sqlite::PAGE_SIZE);

@@ -21,6 +21,11 @@ pub fn file(lines: &[String]) -> (tempfile::TempDir, String) {
     (dir, path)
 }
 
+/// Writes a small database, which passes for a backup as long as nothing restores it.
+pub fn write_database(file: &std::path::Path) {
+    rusqlite::Connection::open(file).unwrap().execute_batch("CREATE TABLE events (id)").unwrap();
+}
+
 pub fn lines(events: &[Event]) -> Vec<String> {
     events.iter().map(events::json).collect()
 }

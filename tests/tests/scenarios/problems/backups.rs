@@ -7,7 +7,10 @@ use nostr_gateway_tests::{Gateway, GatewayBuilder, poll_until};
 use nostr_sdk::Keys;
 
 use super::support::{Ended, Listed, MINUTE, listed, run};
-use crate::{GATEWAY, files::File, full_disk::SmallDisk, private_topics::home};
+use crate::{
+    GATEWAY, common::tools_export::write_database, files::File, full_disk::SmallDisk,
+    private_topics::home,
+};
 
 const EARLIER: &str = "daily-2020-01-01.backup";
 const BY_HAND: &str = "gateway-1577836800.backup";
@@ -30,7 +33,7 @@ pub async fn a_daily_backup_waits_for_space() -> [Ended; 1] {
     let folder = gateway.data_dir().join("backups");
     let disk = SmallDisk::mount(&folder, "4m");
     for name in [EARLIER, BY_HAND] {
-        fs::write(folder.join(name), "").unwrap();
+        write_database(&folder.join(name));
     }
 
     run(&gateway, "config set storage.daily_backups 1").await;
@@ -57,7 +60,7 @@ pub async fn a_daily_backup_with_unreadable_secrets_displaces_none() -> [Ended; 
     let folder = gateway.data_dir().join("backups");
     let secrets = fs::read(gateway.data_dir().join("secrets.age")).unwrap();
     fs::create_dir(&folder).unwrap();
-    fs::write(folder.join(EARLIER), "").unwrap();
+    write_database(&folder.join(EARLIER));
     fs::write(gateway.data_dir().join("secrets.age"), "damaged").unwrap();
 
     run(&gateway, "config set storage.daily_backups 1").await;
@@ -119,7 +122,7 @@ async fn a_daily_backup_without_a_lost_file_displaces_none() {
     let (gateway, keys, file) = (home(None).await, Keys::generate(), File::picture("a"));
     let folder = gateway.data_dir().join("backups");
     fs::create_dir(&folder).unwrap();
-    fs::write(folder.join(EARLIER), "").unwrap();
+    write_database(&folder.join(EARLIER));
     file.share(&gateway, &keys, "den").await;
     fs::remove_file(file.path(&gateway)).unwrap();
 
@@ -141,6 +144,40 @@ async fn a_daily_backup_without_a_lost_file_displaces_none() {
         names.len() == 1 && names[0] != EARLIER && !names[0].contains("incomplete"),
         "{names:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_or_cut_file_does_not_count_as_the_backup_of_today() {
+    for (length, is_completed) in [(0, false), (5_000, true)] {
+        let gateway = GatewayBuilder::new(GATEWAY, "A").start().await;
+        let folder = gateway.data_dir().join("backups");
+        fs::create_dir(&folder).unwrap();
+        run(&gateway, &format!("backup {}", folder.join(EARLIER).display())).await;
+        let part = &fs::read(folder.join(EARLIER)).unwrap()[..length];
+
+        // Midnight may pass.
+        let now = nostr_sdk::Timestamp::now().as_secs();
+        let files = [now, now + 86_400]
+            .map(|time| folder.join(format!("daily-{}.backup", &date_text(time)[..10])));
+        for file in &files {
+            fs::write(file, part).unwrap();
+        }
+
+        run(&gateway, "config set storage.daily_backups 2").await;
+        let mut problem = listed(&gateway, ProblemCode::BackupFailed, "", "cut off").await;
+        back_up_elsewhere(&mut problem, &gateway).await;
+
+        for file in &files {
+            if is_completed {
+                fs::copy(folder.join(EARLIER), file).unwrap();
+            } else {
+                fs::remove_file(file).unwrap();
+            }
+        }
+        run(&gateway, "config reload").await;
+        problem.ends(&gateway).await;
+        assert_eq!(names_in(&folder).len(), if is_completed { 3 } else { 2 });
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

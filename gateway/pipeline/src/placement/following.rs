@@ -144,12 +144,7 @@ impl Placing<'_> {
         if is_private && !viewer.may_read_topic(topic) && !viewer.is_author(self.event) {
             return None;
         }
-        let is_joined = if is_private {
-            routing.private.is_joined(topic)
-        } else {
-            routing.joined.contains(topic.as_str())
-        };
-        if !is_joined {
+        if !routing.is_joined(topic) {
             Some("this gateway is not in one of their topics")
         } else if self.plugins.withheld.contains(topic) {
             Some("a plugin keeps it out of one of their topics")

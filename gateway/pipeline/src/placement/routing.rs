@@ -125,6 +125,15 @@ impl Routing {
         topics
     }
 
+    /// Whether this gateway exchanges the topic's events with other members.
+    pub fn is_joined(&self, topic: &TopicName) -> bool {
+        if self.private.contains(topic) {
+            self.private.is_joined(topic)
+        } else {
+            self.joined.contains(topic.as_str())
+        }
+    }
+
     /// The given topics that are joined or private here, each once.
     pub fn joined_among<'a>(
         &self,

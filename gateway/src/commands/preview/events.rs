@@ -16,7 +16,7 @@ use crate::{
         PendingReview, ReviewQueue, Role,
         rights::{self, Right, RightsChange},
     },
-    protocol::{EventId, Filter, PublicKey},
+    protocol::{EventId, Filter, PublicKey, TopicName},
     relay::RuleTarget,
     tasks,
 };
@@ -80,7 +80,8 @@ async fn ban_of_event(counter: &Counter<'_>, id: EventId) -> Previewed {
 impl Irreversible for Allow {
     async fn preview(&self, counter: &Counter<'_>) -> Previewed {
         let (RuleTarget::Event(id), _) = self.0.check()? else { return Ok(Preview::default()) };
-        Ok(find_held(counter, id).await?.map(|held| approval(counter, &held)).unwrap_or_default())
+        let Some(held) = find_held(counter, id).await? else { return Ok(Preview::default()) };
+        approval(counter, &held)
     }
 }
 
@@ -113,7 +114,7 @@ impl Irreversible for ReviewDecide {
             held.ok_or_else(|| CommandError::unknown(format!("{id} is not waiting for review")))?;
 
         if self.approve {
-            return Ok(approval(counter, &held));
+            return approval(counter, &held);
         }
         Ok(Preview::deleting(format!("deletes the held event {id}"), counter.held([&held])))
     }
@@ -126,10 +127,16 @@ async fn find_held(
     Ok(counter.store.pending(Some(id)).await?.pop())
 }
 
-fn approval(counter: &Counter<'_>, held: &PendingReview) -> Preview {
-    let topics = destination(&counter.private, &held.placement.topics);
-    Preview::of(format!("approves the held event {}, and shares it in {topics}", held.event.id))
-        .events(counter.held([held]))
+fn approval(counter: &Counter<'_>, held: &PendingReview) -> Previewed {
+    let routing = &counter.core()?.routing;
+    let (joined, left): (Vec<_>, Vec<_>) =
+        held.placement.topics.iter().cloned().partition(|name| routing.is_joined(name));
+
+    let place = |topics: &[TopicName]| destination(&counter.private, topics);
+    let action =
+        format!("approves the held event {}, and shares it in {}", held.event.id, place(&joined));
+    let unreached = format!("this gateway is not in {}, so no member there gets it", place(&left));
+    Ok(Preview::of(action).events(counter.held([held])).note_if(!left.is_empty(), unreached))
 }
 
 impl Irreversible for Share {
@@ -172,7 +179,8 @@ impl Irreversible for Import {
             Some([]) => Preview::of("stores the file's events, and adds them to no public topic")
                 .note("a stream that sends all public events also sends these"),
             Some(topics) => Preview::of(format!("shares the file's events in {}", destination(&counter.private, topics)))
-                .note("that includes local events, and those that are stored already"),
+                .note("that includes local events, and those that are stored already")
+                .note("protected events (NIP-70) enter only private topics, and only if they are new here"),
             None => Preview::of(format!("shares the file's events in {}", usual_destination(counter)?))
                 .note("exported events return to their own topics; --no-topics keeps all out of public topics"),
         };

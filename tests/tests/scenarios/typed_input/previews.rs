@@ -16,7 +16,7 @@ use tokio::{
 use super::{
     TIMEOUT, Table, builder, contents, publish, run, stdout, wait_for_problem, write_events,
 };
-use crate::GATEWAY;
+use crate::{GATEWAY, common::tools_export::write_database, plugin_review::with_plugin};
 
 /// Only the passing of time shows that a round does not come.
 const PAST_FIRST_RETENTION_ROUND: Duration = Duration::from_secs(6);
@@ -223,6 +223,32 @@ async fn commands_for_reviews_and_plugins_have_a_preview() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_approval_promises_no_topic_that_was_left() {
+    let gateway = with_plugin("").start().await;
+    for (topic, create, leave, place) in [
+        ("den", " --private", " --forget-admin-key", "the private topic den"),
+        ("club", "", "", "the public topic club"),
+    ] {
+        stdout(&gateway, &format!("topic create {topic}{create}")).await;
+        let note = events::note(&Keys::generate(), "hold this");
+        RawClient::connect(&gateway.topic_url(topic))
+            .await
+            .publish_rejected(&note, "blocked")
+            .await;
+
+        let approve = format!("review approve {} --dry-run", note.id);
+        let said = stdout(&gateway, &approve).await;
+        assert!(said.contains(&format!("shares it in {place}")), "{said}");
+        assert!(!said.contains("is not in"), "{said}");
+
+        stdout(&gateway, &format!("topic leave {topic}{leave}")).await;
+        let said = stdout(&gateway, &approve).await;
+        assert!(said.contains("shares it in no topic"), "{said}");
+        assert!(said.contains(&format!("this gateway is not in {place}")), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn commands_for_problems_have_a_preview() {
     let (owner, relay) = (Keys::generate(), ScriptedRelay::start(Script::default()).await);
     relay.change(|script| script.event = OnEvent::Refuse("invalid: not today".to_owned()));
@@ -381,7 +407,7 @@ async fn the_preview_of_daily_backups_counts_those_that_go_although_they_were_of
     let folder = gateway.data_dir().join("backups");
     fs::create_dir_all(&folder).unwrap();
     for day in 1..=5 {
-        fs::write(folder.join(format!("daily-2020-01-0{day}.backup")), "").unwrap();
+        write_database(&folder.join(format!("daily-2020-01-0{day}.backup")));
     }
 
     for (kept, deleted) in [(3, Some(3)), (5, Some(1)), (6, None)] {

@@ -12,6 +12,7 @@ use crate::{
     commands::{
         Audited, Command, CommandError, Context,
         format::{ago, escaped, joined, plain},
+        preview::relay_name,
         proxy::ANY_RELAY,
     },
     gossip::{MailReach, MailboxStatus},
@@ -90,9 +91,8 @@ impl Command for TopicMailbox {
         Ok(MailboxReply { name, status, paused: list.paused, not_emptied, uncollected })
     }
 
-    /// It names the relays only after they were checked, because a refused URL may have a password.
-    fn audit(&self, reply: Option<&MailboxReply>) -> Audited {
-        let relays = reply.map(|reply| &reply.status.relays);
+    fn audit(&self, _: Option<&MailboxReply>) -> Audited {
+        let relays = Vec::from_iter(self.relays.iter().flat_map(|url| relay_name(url)));
         let details = json!({ "name": self.name, "off": self.off, "relays": relays });
         (self.off || !self.relays.is_empty()).then_some((Self::NAME, details))
     }

@@ -169,6 +169,9 @@ async fn readers_without_a_password_get_no_token_of_a_failing_relay() {
         let body = response.body;
         assert!(body.contains(&format!("because of {host}")) && !body.contains("sesame"), "{body}");
     }
+
+    let audit = std::fs::read_to_string(ada.data_dir().join("audit.jsonl")).unwrap();
+    assert!(audit.contains(&host) && !audit.contains("sesame"), "{audit}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use nostr_gateway_pipeline::problems::{Problem, ProblemCode, Severity, argument};
 use nostr_gateway_protocol::private::mailbox::{MailState, MemberMail};
 
-use super::{MailboxStatus, TopicMailbox};
+use super::{MailboxStatus, TopicMailbox, status::POSTPONED_CAUSES};
 
 impl TopicMailbox {
     pub(crate) fn problem(&self) -> Option<Problem> {
@@ -34,8 +34,8 @@ impl TopicMailbox {
             );
         }
         if status.members.iter().any(|reach| reach.mail.is_postponed) {
-            let effect = "some mail cannot be stored yet, as happens when a clock is ahead, a plugin fails or the disk was full";
-            return Some(problem(effect).severity(Severity::Warning).remedy("see why", "refused"));
+            let effect = format!("some mail cannot be stored yet, {POSTPONED_CAUSES}");
+            return Some(problem(&effect).severity(Severity::Warning).remedy("see why", "refused"));
         }
 
         // Clients show the newest notes, so nothing else tells that earlier ones are missing.

@@ -23,6 +23,8 @@ use crate::private::members::short_id;
 const DAY_S: u64 = 86_400;
 const SAFE: &str =
     "no mail of this topic is waiting here, so for its notes it is safe to stop this gateway";
+pub(super) const POSTPONED_CAUSES: &str =
+    "as happens when a clock is ahead, a plugin fails or the disk was full";
 
 /// The operator's names for peers, by their endpoint ids.
 type OwnNames = BTreeMap<String, String>;
@@ -267,9 +269,7 @@ fn remarks(mail: &MemberMail) -> Vec<String> {
         remarks.push(format!("the mail from it lacks {pieces} until its next visit"));
     }
     if mail.is_postponed {
-        remarks.push(
-            "some mail from it cannot be stored yet, perhaps because of a wrong clock".to_owned(),
-        );
+        remarks.push(format!("some mail from it cannot be stored yet, {POSTPONED_CAUSES}"));
     }
     remarks
 }

@@ -148,6 +148,26 @@ async fn a_new_member_keeps_the_newest_files_and_takes_over_those_of_an_owner() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_is_gone_from_the_disk_of_a_member_is_no_copy() {
+    let old = home(None).await;
+    let new = friend(&old, "new").await;
+    let (keys, file) = (Keys::generate(), File::picture("a"));
+    new.add_owner(&keys).await;
+    file.share(&old, &keys, "den").await;
+    file.wait_until_served(&new, &[]).await;
+    assert_eq!(old.command(&["can-retire"]).await.code, Some(0));
+
+    // With both gone, neither can fetch it again.
+    for gateway in [&old, &new] {
+        fs::remove_file(file.path(gateway)).unwrap();
+    }
+    let result = old.command(&["can-retire", "--json"]).await;
+    let reply: Value = serde_json::from_str(&result.stdout).unwrap();
+    assert_eq!(reply["can_retire"], false, "{reply}");
+    assert_eq!(reply["topics"][0]["files"]["only_here"], 1, "{reply}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_with_an_import_brings_back_fetched_files() {
     let mut at = home(None).await;
     let mut author = friend(&at, "author").await;

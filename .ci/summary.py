@@ -32,8 +32,10 @@ def read(path: Path) -> str:
 def recorded(path: Path) -> list[Timed]:
     rows = []
     for line in read(path).splitlines():
-        name, code, seconds, user, system = line.split("\t")
-        rows.append(Timed(name, code == "0", float(seconds), float(user) + float(system)))
+        name, code, *times = line.split("\t")
+        # A step that a signal has ended may have no times.
+        seconds, user, system = map(float, times) if len(times) == 3 else (0.0, 0.0, 0.0)
+        rows.append(Timed(name, code == "0", seconds, user + system))
     return rows
 
 

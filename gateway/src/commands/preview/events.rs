@@ -129,14 +129,16 @@ async fn find_held(
 
 fn approval(counter: &Counter<'_>, held: &PendingReview) -> Previewed {
     let routing = &counter.core()?.routing;
-    let (joined, left): (Vec<_>, Vec<_>) =
-        held.placement.topics.iter().cloned().partition(|name| routing.is_joined(name));
-
     let place = |topics: &[TopicName]| destination(&counter.private, topics);
-    let action =
-        format!("approves the held event {}, and shares it in {}", held.event.id, place(&joined));
-    let unreached = format!("this gateway is not in {}, so no member there gets it", place(&left));
-    Ok(Preview::of(action).events(counter.held([held])).note_if(!left.is_empty(), unreached))
+    let mut not_joined = held.placement.topics.clone();
+    not_joined.retain(|name| !routing.is_joined(name));
+
+    // A private topic that is not joined still has readers here.
+    let entered = place(&routing.joined_among(&held.placement.topics));
+    let verb = if not_joined.is_empty() { "shares it in" } else { "adds it to" };
+    let action = format!("approves the held event {}, and {verb} {entered}", held.event.id);
+    let note = format!("no other gateway gets it in {}, which is not joined", place(&not_joined));
+    Ok(Preview::of(action).events(counter.held([held])).note_if(!not_joined.is_empty(), note))
 }
 
 impl Irreversible for Share {
@@ -180,7 +182,7 @@ impl Irreversible for Import {
                 .note("a stream that sends all public events also sends these"),
             Some(topics) => Preview::of(format!("shares the file's events in {}", destination(&counter.private, topics)))
                 .note("that includes local events, and those that are stored already")
-                .note("protected events (NIP-70) enter only private topics, and only if they are new here"),
+                .note("protected events (NIP-70) enter no public topic, and stored ones stay in their own"),
             None => Preview::of(format!("shares the file's events in {}", usual_destination(counter)?))
                 .note("exported events return to their own topics; --no-topics keeps all out of public topics"),
         };

@@ -239,12 +239,13 @@ async fn an_approval_promises_no_topic_that_was_left() {
         let approve = format!("review approve {} --dry-run", note.id);
         let said = stdout(&gateway, &approve).await;
         assert!(said.contains(&format!("shares it in {place}")), "{said}");
-        assert!(!said.contains("is not in"), "{said}");
+        assert!(!said.contains("not joined"), "{said}");
 
         stdout(&gateway, &format!("topic leave {topic}{leave}")).await;
         let said = stdout(&gateway, &approve).await;
-        assert!(said.contains("shares it in no topic"), "{said}");
-        assert!(said.contains(&format!("this gateway is not in {place}")), "{said}");
+        let entered = if topic == "den" { place } else { "no topic" };
+        assert!(said.contains(&format!("adds it to {entered}")), "{said}");
+        assert!(said.contains(&format!("no other gateway gets it in {place}")), "{said}");
     }
 }
 

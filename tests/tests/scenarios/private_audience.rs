@@ -232,8 +232,9 @@ async fn files_keep_events_in_their_own_private_topic() {
     let (other, new) = (owned_by(&owner, "other", "").await, builder("new").start().await);
     for gateway in [&other, &new] {
         let imported = gateway.command(&["import", file, "--topic", "town"]).await;
-        assert!(imported.stdout.contains("2 stay private"), "{imported:?}");
-        RawClient::connect(&gateway.url())
+        assert!(imported.stdout.contains("1 stay private"), "{imported:?}");
+        RawClient::connect(&gateway.url()).await.assert_stored(&events::ids([&secret])).await;
+        RawClient::connect_as(&gateway.url(), &[&owner])
             .await
             .assert_stored(&events::ids([&secret, &deletion]))
             .await;

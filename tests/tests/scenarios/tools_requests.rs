@@ -1,7 +1,7 @@
 //! Tests that a request to delete keeps its audience when it returns without its target, which it names only by id.
 
 use nostr_gateway_tests::{
-    Gateway, RawClient,
+    Gateway, GatewayBuilder, RawClient,
     events::{self, event, now},
 };
 use nostr_sdk::{Event, Keys};
@@ -16,11 +16,16 @@ use crate::{
 /// What a request deletes, and whether a web page, a local program and its author can read it.
 type Readers = (&'static str, [bool; 3]);
 
-const READERS: [Readers; 3] = [
+const READERS: [Readers; 4] = [
     ("a draft", [false, true, true]),
     ("a direct message", [false, false, true]),
     ("a message of a group", [true, true, true]),
+    ("a direct message, by a protected request", [false, false, true]),
 ];
+
+fn storing_protected() -> GatewayBuilder {
+    sharing::builder("A").set("relay", "store_protected", "true")
+}
 
 /// Publishes and deletes the targets of [`READERS`]. Returns the requests.
 async fn delete_each(gateway: &Gateway, author: &Keys) -> Vec<Event> {
@@ -29,12 +34,15 @@ async fn delete_each(gateway: &Gateway, author: &Keys) -> Vec<Event> {
         event(author, 31_234, "", &[&["d", "draft"]], now()),
         event(author, 4, "secret", &[&["p", &recipient]], now()),
         event(author, 9, "hello", &[&["h", "elsewhere"]], now()),
+        event(author, 4, "protected", &[&["p", &recipient]], now()),
     ];
 
     let mut client = RawClient::connect_as(&gateway.url(), &[author]).await;
     let mut requests = Vec::new();
     for target in targets {
-        let request = event(author, 5, "", &[&["e", &target.id.to_hex()]], now());
+        let further: &[&str] =
+            if target.content == "protected" { &["-"] } else { &["alt", "gone"] };
+        let request = event(author, 5, "", &[&["e", &target.id.to_hex()], further], now());
         client.publish_accepted(&target).await;
         client.publish_accepted(&request).await;
         requests.push(request);
@@ -63,7 +71,7 @@ async fn assert_audiences(gateway: &Gateway, author: &Keys, requests: &[Event], 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_does_not_widen_the_audience_of_a_request_to_delete() {
-    let (source, author) = (sharing::builder("A").start().await, Keys::generate());
+    let (source, author) = (storing_protected().start().await, Keys::generate());
     let requests = delete_each(&source, &author).await;
     assert_audiences(&source, &author, &requests, "before the export").await;
 
@@ -78,8 +86,30 @@ async fn an_import_does_not_widen_the_audience_of_a_request_to_delete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_import_narrows_a_request_that_was_stored_without_its_target() {
+    let (source, author) = (storing_protected().start().await, Keys::generate());
+    let request = delete_each(&source, &author).await.remove(1);
+    let exported = run(&source, "export").await;
+    let (_dir, marked) = file(&Vec::from_iter(exported.lines().map(str::to_owned)));
+
+    for (mark, value) in [("local", json!(true)), ("private", json!([]))] {
+        let gateway = sharing::builder("B").start().await;
+        let mut line = events::value(&request);
+        line[mark] = value;
+        let (_dir, earlier) = file(&[line.to_string()]);
+
+        let mut client = RawClient::connect(&gateway.url()).await;
+        let filter = [json!({ "ids": [request.id], "kinds": [5] })];
+        for (path, found) in [(&earlier, 1), (&marked, 0)] {
+            run(&gateway, &format!("import {path}")).await;
+            assert_eq!(client.stored_ids(&filter).await.len(), found, "{mark}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_does_not_widen_the_audience_of_a_later_request_to_delete() {
-    let (mut gateway, author) = (sharing::builder("A").start().await, Keys::generate());
+    let (mut gateway, author) = (storing_protected().start().await, Keys::generate());
     let backup = gateway.config_file().with_file_name("backup").display().to_string();
     run(&gateway, &format!("backup {backup}")).await;
     let requests = delete_each(&gateway, &author).await;

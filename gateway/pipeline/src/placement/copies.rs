@@ -50,7 +50,7 @@ fn merged(present: &Placement, wanted: &Placement, is_request: bool) -> Placemen
         extend(&mut merged.topics, wanted.topics.iter().cloned());
     }
 
-    // A restore keeps the later requests to delete, but does not know their audience.
+    // Earlier releases have imported and restored requests to delete without their audience.
     if is_request && (present.audience, wanted.audience) == (Audience::Isolated, Audience::Parties)
     {
         merged.audience = Audience::Parties;

@@ -222,7 +222,7 @@ impl Marks {
             }
             // A held event is about to be shared. For the others, the event itself shows the audience.
             Audience::Local(LocalReason::NewAuthor | LocalReason::Barred) => String::new(),
-            Audience::Parties if kinds::barred_for_good(event).is_some() => String::new(),
+            Audience::Parties if shows_parties(event) => String::new(),
             Audience::Local(reason) if reason != LocalReason::Waiting => {
                 r#","local":true"#.to_owned()
             }
@@ -353,11 +353,24 @@ fn confined_mark(event: &Event, placement: &Placement) -> Option<String> {
     }
 
     let is_shown_by_tags = match placement.audience {
-        Audience::Parties => kinds::barred_for_good(event).is_some(),
+        Audience::Parties => shows_parties(event),
         _ => is_local_by_nature(event),
     };
+    if is_shown_by_tags {
+        return None;
+    }
+
     let (name, _) = CONFINED_AUDIENCES.iter().find(|(_, one)| *one == placement.audience)?;
-    (!is_shown_by_tags).then(|| format!(r#","{CONFINED}={name}":null"#))
+    Some(format!(r#","{CONFINED}={name}":null"#))
+}
+
+/// Whether the event itself shows that it is only for its parties.
+fn shows_parties(event: &Event) -> bool {
+    if event.kind == kinds::DELETION {
+        kinds::deletes_confidential(event)
+    } else {
+        kinds::barred_for_good(event).is_some()
+    }
 }
 
 fn is_local_by_nature(event: &Event) -> bool {

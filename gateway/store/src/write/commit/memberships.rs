@@ -1,7 +1,7 @@
 //! Adds stored events to topics, and appends the log entries for that.
 
 use nostr_gateway_pipeline::{
-    Audience, LocalReason, LogEntry, Placement, Previous, Reach, Seq, Write, WriteOutcome,
+    Audience, LocalReason, LogEntry, Origin, Placement, Previous, Reach, Seq, Write, WriteOutcome,
     event::origin::is_from_client,
 };
 use nostr_gateway_protocol::{Event, TopicName, kinds::TopicPart};
@@ -67,6 +67,12 @@ impl Committer<'_> {
                 present.audience = wanted.audience;
             }
             (Audience::Isolated, Audience::Parties) if write.copy.is_some() => {
+                audience::set(connection, row, wanted)?;
+            }
+            // A file knows what a request has deleted, and this gateway may not. Replicas keep their copies.
+            (Audience::Local(_) | Audience::Isolated, Audience::Parties)
+                if write.origin == Origin::Import =>
+            {
                 audience::set(connection, row, wanted)?;
             }
             (Audience::Private | Audience::Isolated, _)
